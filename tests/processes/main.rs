@@ -32,6 +32,7 @@ mod inspection;
 mod kv_command;
 mod levels;
 mod lifecycle;
+mod machines;
 mod named_counters;
 mod network;
 mod official_simulator;

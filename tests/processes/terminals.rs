@@ -7,7 +7,10 @@ use crate::support::{SYNOD, eventually, turn_alone};
 use anyhow::{Context, Result, ensure};
 use std::process::Command;
 use std::time::Duration;
+use synod_devchain::DEV_KEYS;
 
+/// The first contract that the first development account deploys.
+const CONTRACT: &str = "0x5fbdb2315678afecb367f032d93f642f64180aa3";
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 struct Machine {
@@ -123,6 +126,60 @@ async fn three_terminals_form_a_cluster_that_survives_ctrl_c_in_each() -> Result
     terminals.iter_mut().try_for_each(ctrl_c)
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_prompt_reports_a_refusal_a_revocation_and_a_lost_quorum_truthfully() -> Result<()> {
+    let _turn = turn_alone().await;
+    let Some(machine) = Machine::new()? else {
+        return Ok(());
+    };
+    let [mut one, mut two, mut three, mut four] = [
+        machine.start(1)?,
+        machine.start(2)?,
+        machine.start(3)?,
+        machine.start(4)?,
+    ];
+    machine.serving(&[1, 2, 3, 4]).await?;
+    let mut revoke = machine.lan.command(1, SYNOD);
+    revoke.args(["contract", "revoke", "4", "--yes", "--contract", CONTRACT]);
+    let revoked = revoke.env("SYNOD_KEY", hex::encode(DEV_KEYS[0])).output()?;
+    ensure!(revoked.status.success(), "{revoked:?}");
+    four.expect("because its token was revoked", TIMEOUT)?;
+    ensure!(four.wait(TIMEOUT)?.code() == Some(1));
+    assert!(
+        !four.transcript().contains("node.log"),
+        "{}",
+        four.transcript()
+    );
+
+    machine.serving(&[1, 2, 3]).await?;
+    ask(&mut one, "election\relection\rcounter", &["Counter: 0"])?;
+    // The first is refused too if the highest node has just taken over.
+    let transcript = one.transcript();
+    let refusals = transcript
+        .split("\nelection")
+        .map(|it| it.matches("No election").count());
+    assert_eq!(refusals.max(), Some(1), "{transcript}");
+
+    ctrl_c(&mut three)?;
+    one.expect("Node 3 LEFT", TIMEOUT)?;
+    machine.serving(&[1, 2]).await?;
+    ctrl_c(&mut two)?;
+    eventually(TIMEOUT, "node 1 steps down", async || {
+        let (_, status) = machine.lan.http(1, 8_081, "GET", "/status", None).await?;
+        ensure!(
+            status["phase"] == "waiting_for_majority" && status["is_leader"] == false,
+            "{status}"
+        );
+        Ok(())
+    })
+    .await?;
+    ask(&mut one, "nodes", &["Node 2 (left)"])?;
+    ask(&mut one, "status", &["Coordinator: none"])?;
+    let (code, health) = machine.lan.http(1, 8_081, "GET", "/health", None).await?;
+    assert_eq!((code, health["status"].as_str()), (200, Some("unhealthy")));
+    ctrl_c(&mut one)
+}
+
 #[test]
 fn a_deployed_node_or_a_remote_peer_starts_no_local_cluster() -> Result<()> {
     let Some(machine) = Machine::new()? else {
@@ -130,7 +187,8 @@ fn a_deployed_node_or_a_remote_peer_starts_no_local_cluster() -> Result<()> {
     };
     let path = machine.home.path().join("unused").display().to_string();
     for (variable, value, advice) in [
-        ("SYNOD_PEERS", "1:10.77.0.1", "synod node 2 --join"),
+        ("SYNOD_PEERS", "1:10.77.0.1", "No route to 10.77.0.1"),
+        ("SYNOD_CONTRACT", CONTRACT, "SYNOD_CONTRACT is set"),
         ("SYNOD_DATA_DIR", &path, "--contract"),
         ("DSTACK_SOCKET", &path, "--contract"),
     ] {

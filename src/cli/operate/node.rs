@@ -30,6 +30,7 @@ const STOP_WITHIN: Duration = Duration::from_secs(3);
 const EXAMPLES: &str = "\
 Examples:
   synod node 1                                         Form a simulated cluster with `synod node 2` and 3
+  synod node 2 --class WORDS                           Join nodes on other machines without being asked
   synod node 2 --join 192.168.1.10:8545 --class WORDS  Join a devnet on another machine
   synod node 1 --config node.toml --data-dir /data     Run a node of a deployed cluster
   synod node 1 --config node.toml --print-config       Check a configuration without starting";
@@ -61,8 +62,10 @@ pub(crate) fn command() -> Command {
         )
         .arg(
             value("class", "WORDS")
-                .requires("join")
-                .help("Class code for --join: the five words that `synod devnet` printed"),
+                .conflicts_with_all(["print-config", "supervised-by"])
+                .help(
+                    "Class code, the five words that admit a machine to a simulated cluster. Without --join, `new` \
+                     creates a code, and `none` stays on this machine [default: the node's last class, or ask]"),
         );
     #[cfg(feature = "demo")]
     let command = command.arg(
@@ -95,11 +98,13 @@ pub(crate) fn run(args: &ArgMatches, extension: Extension) -> anyhow::Result<()>
         return synod_demo::join::run(&options, crate::args::progress(args));
     }
     #[cfg(not(feature = "demo"))]
-    anyhow::ensure!(
-        !args.contains_id("join"),
-        "--join: {}",
-        synod_command::NO_DEMO
-    );
+    for flag in ["join", "class"] {
+        anyhow::ensure!(
+            !args.contains_id(flag),
+            "--{flag}: {}",
+            synod_command::NO_DEMO
+        );
+    }
     let supervisor = args.get_one::<String>("supervised-by");
     let supervised = supervisor.is_some();
     if let Some(pid) = supervisor {
@@ -109,8 +114,12 @@ pub(crate) fn run(args: &ArgMatches, extension: Extension) -> anyhow::Result<()>
     if args.get_flag("print-config") {
         return print(&raw_options);
     }
-    let config =
-        Config::resolve(&raw_options, &synod_command::variable).inspect(crate::options::warn)?;
+    let resolved = Config::resolve(&raw_options, &synod_command::variable);
+    #[cfg(feature = "demo")]
+    let resolved = resolved.map_err(|faults| {
+        crate::demo::join::explain(faults, &raw_options, &synod_command::variable)
+    });
+    let config = resolved.inspect(crate::options::warn)?;
     #[cfg(feature = "demo")]
     let config = with_early_pruning(config, args)?;
     keep_memory_inside()?;
@@ -260,11 +269,12 @@ async fn signals(stop: watch::Sender<bool>, stop_within: Duration) {
     std::process::exit(crate::EXIT_REFUSED.into());
 }
 
-/// A child of `synod up` does not outlive it, not even after kill -9.
+/// Ties this node to its supervisor. A supervisor that exits normally stops the node first, so its death is a crash, and
+/// the node must not say goodbye to its peers.
 fn die_with(pid: &str) -> anyhow::Result<()> {
     let parent = pid.parse().ok().and_then(Pid::from_raw);
-    set_parent_process_death_signal(Some(Signal::TERM))?;
-    // it may have died between the fork and the line above
+    set_parent_process_death_signal(Some(Signal::KILL))?;
+    // The supervisor may have died between the fork and the line above.
     anyhow::ensure!(
         parent.is_some() && getppid() == parent,
         "The supervisor process {pid} has exited, so this node does not start."

@@ -410,6 +410,9 @@ fn group_socket(settings: &UdpSettings) -> io::Result<UdpSocket> {
     let socket = Socket::new(Domain::IPV4, Type::DGRAM, Some(Protocol::UDP))?;
     socket.set_reuse_address(true)?;
     socket.set_reuse_port(true)?;
+    // Linux would also deliver the group's datagrams from an interface on which only another socket has joined.
+    #[cfg(target_os = "linux")]
+    socket.set_multicast_all_v4(false)?;
     socket.bind(&SockAddr::from(settings.group))?;
     socket.join_multicast_v4(settings.group.ip(), &settings.interface)?;
     ready(socket)

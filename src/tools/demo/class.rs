@@ -1,12 +1,13 @@
-//! The class code: an 80-bit secret that the machines of one devnet share. It is written as five proquints, which can be
+//! The class code: an 80-bit secret that the machines of one simulated cluster share. It is written as five proquints, which can be
 //! read aloud (Daniel S. Wilkerson, "A Proposal for Proquints", arXiv:0901.4016).
 //!
-//! The code is never sent. HKDF-SHA256 derives two values from it: the simulator's seed, which stays on each machine, and
-//! the devnet's access key, which is in the path of every request. The key reveals neither the code nor the seed.
+//! The code is never sent. HKDF-SHA256 derives values from it: the simulator's seed, which stays on each machine, the
+//! chain's access key, which is in the path of every request, and public names. None reveals the code or another value.
 //! The code has no `Debug` and is wiped on drop, and errors never quote it.
 
 use dstack_simulator::SharedSecret;
 use rand_core::{OsRng, RngCore};
+use std::net::{Ipv4Addr, SocketAddrV4};
 use std::str::FromStr;
 
 /// 80 bits: too many to search, few enough to read aloud.
@@ -21,20 +22,38 @@ const DOOR_LABEL: &str = "synod/class/v1/door";
 
 pub(crate) struct ClassCode(SharedSecret<CODE_LEN>);
 
+/// The argument of `--class` and of the prompt's `join`.
+pub(crate) enum Choice {
+    New,
+    Code(ClassCode),
+    /// The cluster on this machine only.
+    None,
+}
+
+impl FromStr for Choice {
+    type Err = ClassFault;
+
+    fn from_str(text: &str) -> Result<Self, ClassFault> {
+        match synod_input::word(text).as_str() {
+            "new" => Ok(Self::New),
+            "none" => Ok(Self::None),
+            code => code.parse().map(Self::Code),
+        }
+    }
+}
+
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ClassFault {
     #[error(
-        "A class code has five words, such as lusab-babad-gutih-tugad-bisog, but this one has {found}. Copy the code \
-         that synod devnet printed."
+        "A class code has five words, such as lusab-babad-gutih-tugad-bisog, but this one has {found}. Copy the code as synod printed it."
     )]
     Words { found: usize },
     #[error(
-        "Word {word} of the class code has {found} letters instead of five. Copy the code that synod devnet printed."
+        "Word {word} of the class code has {found} letters instead of five. Copy the code as synod printed it."
     )]
     Letters { word: usize, found: usize },
     #[error(
-        "Letter {letter} of word {word} of the class code is {found:?}, but must be one of {expected}. Copy the code \
-         that synod devnet printed."
+        "Letter {letter} of word {word} of the class code is {found:?}, but must be one of {expected}. Copy the code as synod printed it."
     )]
     Letter {
         word: usize,
@@ -68,6 +87,23 @@ impl ClassCode {
 
     pub(crate) fn door_key(&self) -> [u8; 32] {
         *self.0.derive(DOOR_LABEL)
+    }
+
+    /// A public name for the class's directory.
+    pub(crate) fn name(&self) -> String {
+        hex::encode(&self.0.derive("synod/class/v1/name")[..8])
+    }
+
+    /// Shows that the node at this address knows the code. It is useless at any other address.
+    pub(crate) fn proof(&self, address: SocketAddrV4) -> String {
+        hex::encode(&self.0.derive(&format!("synod/class/v1/beacon/{address}"))[..16])
+    }
+
+    /// The multicast group of the class's nodes, in the organisation-local scope of RFC 2365. All classes have the same
+    /// contract address, so in a shared group each would have to reject the others' frames one by one.
+    pub(crate) fn group(&self) -> Ipv4Addr {
+        let [a, b, ..] = *self.0.derive("synod/class/v1/group");
+        Ipv4Addr::new(239, 192, a, b)
     }
 
     pub(crate) fn is(&self, other: &Self) -> bool {
@@ -220,7 +256,7 @@ mod tests {
         }
         let text = fault("lusab-babad-gutih-tugad-bisoq").to_string();
         assert!(
-            !text.contains("bisoq") && text.contains("synod devnet"),
+            !text.contains("bisoq") && text.contains("Copy the code"),
             "{text}"
         );
     }

@@ -6,16 +6,16 @@
 
 use crate::class::ClassCode;
 use crate::prompt::say;
+use crate::simulation::description::Description;
 use crate::simulation::flags::{self, NEXT_FAULT};
 use crate::simulation::variables::{self, Environment, Variables};
 use crate::simulation::{self, Deployment, OWNERS, Simulated, datadir, discovery};
 use anyhow::Context;
 use dstack_simulator::HostVersion;
-use serde_json::json;
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4, UdpSocket};
 use std::path::Path;
 use synod_command::progress::Progress;
-use synod_devchain::{DEV_CHAIN_ID, Door};
+use synod_devchain::Door;
 use synod_node::RawOptions;
 use tempfile::NamedTempFile;
 
@@ -102,9 +102,8 @@ fn named(host: &str) -> anyhow::Result<Ipv4Addr> {
     Ok(address)
 }
 
-/// The address by which this machine's multicast leaves: where the class is. A UDP `connect` asks the kernel for the
-/// route and sends nothing, and the group is no public address.
-fn own_address() -> anyhow::Result<Ipv4Addr> {
+/// This machine's address on the interface that multicast uses, if it is a private one. Nothing is sent.
+pub(crate) fn own_address() -> anyhow::Result<Ipv4Addr> {
     let found = route_to(GROUP).map_err(|why| {
         anyhow::anyhow!(
             "Cannot detect this machine's LAN address: no route to multicast group {} ({why}). Pass --host.",
@@ -194,18 +193,16 @@ async fn open(
     let anchor_contract = simulation::anchor_contract(dir, &client).await?;
     drop(progress);
     let contract = client.domain().contract;
-    let told = json!({
-        "chain_id": DEV_CHAIN_ID,
-        "contract": contract.to_string(),
-        "anchor_contract": anchor_contract.to_string(),
-        "kms_root": simulated.authority.kms_root.to_string(),
-        "founders": plan.founders,
-        "simulated": true,
-        "dstack_version": host.to_string(),
-    });
+    let description = Description {
+        contract,
+        anchor_contract: Some(anchor_contract),
+        kms_root: simulated.authority.kms_root,
+        founders: plan.founders,
+        host,
+    };
     let lan = plan.lan.map(|_| SocketAddr::V4(plan.endpoint()));
     chain
-        .open(Door::new(class.door_key(), told.to_string()), lan)
+        .open(Door::new(class.door_key(), description.to_json()), lan)
         .await
         .context(
             "cannot listen on the LAN (--host must be this machine's address, and --rpc-port free)",

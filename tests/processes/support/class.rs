@@ -105,6 +105,8 @@ impl Class {
             .arg("--data-dir")
             .arg(self.dir.path().join(home))
             .args(options)
+            // These tests are about network faults, so they keep a deployed cluster's timing.
+            .env("SYNOD_PREEMPT_AFTER", "30")
             .stdin(Stdio::null());
         command
     }

@@ -2,6 +2,7 @@
 
 use super::endpoint::Endpoint;
 use crate::class::ClassCode;
+use crate::simulation::description::Description;
 use crate::simulation::{self, Simulated, datadir};
 use dstack_simulator::{InstanceConfig, Running, SharedSecret};
 use std::path::PathBuf;
@@ -9,7 +10,10 @@ use synod_chain::Chain;
 use synod_devchain::DEV_CHAIN_ID;
 use synod_node::RawOptions;
 use synod_wire::{Address, ClusterId};
+use tokio::task::JoinSet;
 
+/// The file in the data directory that makes the instance unique to this machine.
+pub(super) const SALT: &str = "instance.salt";
 /// Digits of the cluster id that name its folder: a whole id makes paths too long for sockets, and the node checks
 /// the whole id in its directory.
 const CLUSTER_DIGITS: usize = 16;
@@ -24,6 +28,8 @@ pub(super) struct Cluster {
     pub dir: PathBuf,
     /// The first lines for the user.
     pub banner: String,
+    /// This process's part in serving the chain.
+    pub tasks: JoinSet<()>,
 }
 
 impl Cluster {
@@ -57,15 +63,7 @@ impl Cluster {
         data_dir: Option<PathBuf>,
     ) -> anyhow::Result<Self> {
         let info = endpoint.info(&class.door_key()).await?;
-        let seed = class.world_seed();
-        let simulated = Simulated::new(&seed, info.host)?;
-        anyhow::ensure!(
-            info.kms_root == simulated.authority.kms_root,
-            "This class code gives KMS root {}, but the devnet uses {}. Use the devnet's class code and the same \
-             version of synod.",
-            simulated.authority.kms_root,
-            info.kms_root
-        );
+        let (seed, simulated) = (class.world_seed(), simulator(&info, class)?);
         let rpc = endpoint.rpc(&class.door_key());
         Ok(Self {
             seed,
@@ -79,8 +77,22 @@ impl Cluster {
                  contract    {} (the first election needs {} node(s))",
                 endpoint.address, info.contract, info.founders
             ),
+            tasks: JoinSet::new(),
         })
     }
+}
+
+/// The simulator of a class, which must have the KMS that the chain's contract trusts.
+pub(super) fn simulator(description: &Description, class: &ClassCode) -> anyhow::Result<Simulated> {
+    let simulated = Simulated::new(&class.world_seed(), description.host)?;
+    anyhow::ensure!(
+        description.kms_root == simulated.authority.kms_root,
+        "This class code gives KMS root {}, but the devnet uses {}. Use the devnet's class code and the same \
+         version of synod.",
+        simulated.authority.kms_root,
+        description.kms_root
+    );
+    Ok(simulated)
 }
 
 /// One directory per class, cluster and node, so that a restart finds its data. The contract has the same address on

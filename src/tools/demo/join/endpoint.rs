@@ -1,33 +1,21 @@
 //! Resolves a devnet's address and fetches its description. The description is checked wherever possible: the chain id
 //! here and against the RPC endpoint, the KMS root against the class code, and the contract by its code.
 
+use crate::simulation::description::{Description, excerpt};
 use anyhow::{Context, bail, ensure};
-use dstack_simulator::HostVersion;
 use serde_json::Value;
 use std::net::{SocketAddr, SocketAddrV4, ToSocketAddrs};
 use std::time::Duration;
 use synod_api::client::{Client, ErrorKind, Method, StatusCode};
-use synod_devchain::{DEV_CHAIN_ID, door_path};
-use synod_wire::Address;
+use synod_devchain::door_path;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 const ANSWER_LEN_MAX: usize = 64 * 1024;
-/// Characters of the devnet's text that an error repeats.
-const WORDS_LEN_MAX: usize = 300;
 
 /// `HOST:PORT` of `--join`.
 pub(crate) struct Endpoint {
     pub address: SocketAddrV4,
     shown: String,
-}
-
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) struct DevnetInfo {
-    pub contract: Address,
-    pub kms_root: Address,
-    pub founders: u64,
-    /// All nodes simulate the same host, or they would reject each other's measurements.
-    pub host: HostVersion,
 }
 
 impl Endpoint {
@@ -59,12 +47,12 @@ impl Endpoint {
         })
     }
 
-    /// The chain's endpoint, behind the class door.
+    /// The chain's URL, with the access key.
     pub(crate) fn rpc(&self, door_key: &[u8; 32]) -> String {
         format!("http://{}{}", self.address, door_path(door_key))
     }
 
-    pub(crate) async fn info(&self, door_key: &[u8; 32]) -> anyhow::Result<DevnetInfo> {
+    pub(crate) async fn info(&self, door_key: &[u8; 32]) -> anyhow::Result<Description> {
         let shown = &self.shown;
         let client = Client::new(format!("http://{}", self.address).parse()?)?;
         let client = client.with_timeout(TIMEOUT).with_body_limit(ANSWER_LEN_MAX);
@@ -81,67 +69,35 @@ impl Endpoint {
             response.body().len() <= ANSWER_LEN_MAX,
             "{shown} is not a synod devnet: it sent more than {ANSWER_LEN_MAX} bytes. Check the address."
         );
-        judge(response.status(), response.body()).with_context(|| format!("cannot join {shown}"))
+        parse_response(response.status(), response.body())
+            .with_context(|| format!("cannot join {shown}"))
     }
 }
 
-fn judge(status: StatusCode, body: &[u8]) -> anyhow::Result<DevnetInfo> {
+fn parse_response(status: StatusCode, body: &[u8]) -> anyhow::Result<Description> {
     let answer: Value = serde_json::from_slice(body).unwrap_or_default();
     if status == StatusCode::UNAUTHORIZED {
         bail!(
             "access denied: {}",
             answer["error"]["message"]
                 .as_str()
-                .map_or_else(|| "the class code is wrong".to_owned(), words)
+                .map_or_else(|| "the class code is wrong".to_owned(), excerpt)
         );
     }
     ensure!(
         status == StatusCode::OK && answer.is_object(),
         "It is not a synod devnet (HTTP status {status}). Nodes can join `synod devnet`, but not `synod up`."
     );
-    let chain_id = answer["chain_id"].as_u64();
-    ensure!(
-        chain_id == Some(DEV_CHAIN_ID) && answer["simulated"] == true,
-        "It reports chain id {} and simulated: {}. --join works only with a simulated devnet on chain id \
-         {DEV_CHAIN_ID}. For a real chain, pass --rpc and --contract instead.",
-        answer["chain_id"],
-        answer["simulated"]
-    );
-    let address = |name: &str| -> anyhow::Result<Address> {
-        let text = answer[name].as_str().unwrap_or_default();
-        text.parse()
-            .ok()
-            .with_context(|| format!("Its {name} is not an address: {:?}", words(text)))
-    };
-    let host = match &answer["dstack_version"] {
-        // A devnet that does not name a version is of a release that simulated only 0.5.
-        Value::Null => HostVersion::V0_5,
-        named => named.as_str().unwrap_or_default().parse().context(
-            "cannot simulate the devnet's dstack_version; run the same release of synod as the devnet",
-        )?,
-    };
-    Ok(DevnetInfo {
-        host,
-        contract: address("contract")?,
-        kms_root: address("kms_root")?,
-        founders: answer["founders"]
-            .as_u64()
-            .context("Its response has no valid number of founders.")?,
-    })
-}
-
-/// Somebody else's text, fit for a terminal: short, on one line.
-fn words(text: &str) -> String {
-    let text: String = text.chars().take(WORDS_LEN_MAX).collect();
-    text.replace(char::is_control, " ")
+    Description::from_json(&answer)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use dstack_simulator::HostVersion;
     use serde_json::json;
 
-    fn told() -> Value {
+    fn description() -> Value {
         let address = "0x5fbdb2315678afecb367f032d93f642f64180aa3";
         json!({ "chain_id": 31_337, "contract": address, "kms_root": address, "founders": 1, "simulated": true })
     }
@@ -150,14 +106,15 @@ mod tests {
         let status = StatusCode::from_u16(status).expect("a status");
         format!(
             "{:#}",
-            judge(status, body.to_string().as_bytes()).expect_err("refused")
+            parse_response(status, body.to_string().as_bytes()).expect_err("refused")
         )
     }
 
     #[test]
     fn only_a_simulated_world_on_the_development_chain_is_joined() {
         assert!(
-            judge(StatusCode::OK, told().to_string().as_bytes()).is_ok_and(|w| w.founders == 1)
+            parse_response(StatusCode::OK, description().to_string().as_bytes())
+                .is_ok_and(|w| w.founders == 1)
         );
         for (field, value, part) in [
             ("chain_id", json!(1), "31337"),
@@ -170,7 +127,7 @@ mod tests {
             ("founders", json!(-1), "founders"),
             ("dstack_version", json!("0.7"), "dstack_version"),
         ] {
-            let mut world = told();
+            let mut world = description();
             world[field] = value;
             let text = refused(200, &world);
             assert!(text.contains(part), "{part} is missing in: {text}");
@@ -180,11 +137,11 @@ mod tests {
     #[test]
     fn a_node_simulates_the_devnets_dstack_version() {
         let host = |world: &Value| {
-            judge(StatusCode::OK, world.to_string().as_bytes())
+            parse_response(StatusCode::OK, world.to_string().as_bytes())
                 .expect("valid")
                 .host
         };
-        let mut world = told();
+        let mut world = description();
         assert_eq!(host(&world), HostVersion::V0_5);
         world["dstack_version"] = json!("0.6");
         assert_eq!(host(&world), HostVersion::V0_6);
@@ -202,7 +159,7 @@ mod tests {
         );
         assert!(refused(401, &Value::Null).contains("class code"));
         assert!(refused(405, &Value::Null).contains("405"));
-        assert!(judge(StatusCode::OK, b"<html>").is_err());
+        assert!(parse_response(StatusCode::OK, b"<html>").is_err());
     }
 
     #[test]

@@ -18,9 +18,11 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use synod_command::progress::Progress;
 use tokio::net::TcpStream;
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 const DIRECTORY: &str = "local";
+const PORT_FILE: &str = "rpc-port";
 /// The first one is the default of the owners' commands.
 const RPC_PORTS: Range<u16> = 8545..8645;
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
@@ -34,13 +36,9 @@ pub(super) fn is_running() -> bool {
     file.is_ok_and(|file| matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)))
 }
 
-/// Joins the local cluster, or creates it. From now on this process serves the chain whenever no other does.
+/// Joins the local cluster, or creates it. While the result lives, this process serves the chain if no other does.
 pub(super) async fn join(node: u64, progress: Progress) -> anyhow::Result<Cluster> {
-    let dir = datadir::data_home()
-        .ok()
-        .context("A local cluster needs a place for its data. Set HOME or XDG_DATA_HOME.")?;
-    let dir = dir.join(DIRECTORY);
-    datadir::private_dir(&dir)?;
+    let dir = directory()?;
     let number = datadir::lock_file(&dir, &format!("node{node}.lock"))?;
     anyhow::ensure!(
         try_lock(&number)?,
@@ -54,16 +52,17 @@ pub(super) async fn join(node: u64, progress: Progress) -> anyhow::Result<Cluste
     progress.say("starting the chain");
     let opened = async {
         let running = datadir::lock_file(&dir, "running.lock")?;
-        let port = port(&dir.join("rpc-port"), &running)?;
+        let port = port(&dir, &running)?;
         running.lock_shared()?;
-        tokio::spawn(serve_chain(dir.clone(), port, [number, running]));
+        let mut tasks = JoinSet::new();
+        tasks.spawn(serve_chain(dir.clone(), port, [number, running]));
         let deadline = Instant::now() + CHAIN_TIMEOUT;
         loop {
             match open(&dir, port, node, &progress).await {
                 Err(why) if is_transient(&why) && Instant::now() < deadline => {
                     sleep(RETRY_INTERVAL).await
                 }
-                opened => return opened,
+                opened => return anyhow::Ok(Cluster { tasks, ..opened? }),
             }
         }
     };
@@ -73,6 +72,24 @@ pub(super) async fn join(node: u64, progress: Progress) -> anyhow::Result<Cluste
             dir.display()
         )
     })
+}
+
+fn directory() -> anyhow::Result<PathBuf> {
+    let home = datadir::data_home().ok();
+    let dir =
+        home.context("A simulated cluster needs a place for its data. Set HOME or XDG_DATA_HOME.")?;
+    let dir = dir.join(DIRECTORY);
+    datadir::private_dir(&dir)?;
+    Ok(dir)
+}
+
+/// A free port for another chain, and a lock to hold until it is bound. The local cluster's port is free while its chain
+/// moves, but its nodes would take any chain there for their own.
+pub(super) async fn reserve_other_port() -> anyhow::Result<(u16, File)> {
+    let dir = directory()?;
+    let starting = lock(&dir, "start.lock").await?;
+    let in_use = port_in_use(&dir, &datadir::lock_file(&dir, "running.lock")?)?;
+    Ok((free_port(in_use)?, starting))
 }
 
 /// True while the chain starts, or moves to another node.
@@ -99,7 +116,7 @@ async fn open(dir: &Path, port: u16, node: u64, progress: &Progress) -> anyhow::
     let chain = simulation::contract(&dir.join("contract"), &rpc, &wanted, progress).await?;
     let anchor = simulation::anchor_contract(dir, &chain).await?;
     let banner = format!(
-        "cluster     on this machine only; add nodes with `synod node N` (for several machines: synod devnet --lan)\n\
+        "cluster     on this machine only; add nodes with `synod node N` (for several machines, enter: join new)\n\
          kept in     {} (to start over, stop all nodes and delete it)\n{}\ncontract    {}",
         dir.display(),
         simulation::chain_shown(&rpc, None),
@@ -112,25 +129,43 @@ async fn open(dir: &Path, port: u16, node: u64, progress: &Progress) -> anyhow::
         flags: vec![("rpc", rpc), ("anchor-contract", anchor.to_string())],
         dir: dir.join(format!("node{node}")),
         banner,
+        tasks: JoinSet::new(),
     })
 }
 
 /// The port that the running nodes use, or a free one if there are none.
-fn port(path: &Path, running: &File) -> anyhow::Result<u16> {
-    if !try_lock(running)? {
-        return Ok(std::fs::read_to_string(path)?.trim().parse()?);
+fn port(dir: &Path, running: &File) -> anyhow::Result<u16> {
+    if let Some(port) = port_in_use(dir, running)? {
+        return Ok(port);
     }
-    running.unlock()?;
-    let is_free = |port: &u16| TcpListener::bind((Ipv4Addr::LOCALHOST, *port)).is_ok();
-    let port = RPC_PORTS
-        .into_iter()
-        .find(is_free)
-        .context("no port is free for its chain")?;
-    std::fs::write(path, port.to_string())?;
+    let port = free_port(None)?;
+    std::fs::write(dir.join(PORT_FILE), port.to_string())?;
     Ok(port)
 }
 
-/// Runs, and holds `_locks`, until the process ends.
+fn port_in_use(dir: &Path, running: &File) -> anyhow::Result<Option<u16>> {
+    if try_lock(running)? {
+        running.unlock()?;
+        return Ok(None);
+    }
+    Ok(Some(
+        std::fs::read_to_string(dir.join(PORT_FILE))?
+            .trim()
+            .parse()?,
+    ))
+}
+
+fn free_port(except: Option<u16>) -> anyhow::Result<u16> {
+    let is_free = |port: &u16| {
+        Some(*port) != except && TcpListener::bind((Ipv4Addr::LOCALHOST, *port)).is_ok()
+    };
+    RPC_PORTS
+        .into_iter()
+        .find(is_free)
+        .context("no port is free for the chain")
+}
+
+/// Runs, and holds `_locks`, until it is aborted.
 async fn serve_chain(dir: PathBuf, port: u16, _locks: [File; 2]) {
     let mut pause = RETRY_INTERVAL;
     loop {

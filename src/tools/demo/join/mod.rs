@@ -1,244 +1,218 @@
-//! Runs one simulated node: of a `synod devnet`, which `--join` names or `simulation::discovery` finds, or else of the
-//! `local` cluster. Like `up`, this process simulates the guest agent and supervises the node as a child process.
+//! Runs one simulated node: of a `synod devnet`, which `--join` names or `simulation::discovery` finds, of a class on the
+//! `lan`, or else of the `local` cluster. The prompt's `join` command moves it between the last two.
 //!
-//! The class code seeds the simulator, so its KMS is the one that the contract names. The instance's seed also depends on
-//! a salt in the data directory. Two machines that both run node 2 are therefore two instances: the later registration
-//! has the newer incarnation, and the other node is fenced.
-//!
-//! The child's `--rpc` argument contains the devnet's access key, so other local users can read it, as they can read
-//! `--class`. The key opens only a development chain.
+//! A node of the local cluster listens only on loopback, except for its `beacons`.
 
+mod beacons;
 mod cluster;
 mod endpoint;
 mod examine;
+mod lan;
 mod local;
 mod plan;
+mod process;
 
 pub use examine::{Surroundings, surroundings};
-pub use plan::{Options, is_deployed};
+pub use plan::{Options, deployment_variable, is_deployed};
 
-use crate::prompt::{Ended, at_terminal, say};
-use crate::simulation::log::Log;
-use crate::simulation::{self, Adoption, OWNERS, Simulated, child, datadir};
-use anyhow::Context;
+use crate::class::{Choice, ClassCode};
+use crate::prompt::{self, Ended, JoinRequest, say};
+use crate::simulation;
+use beacons::Beacons;
 use cluster::Cluster;
+use lan::Class;
 use plan::Plan;
-use std::path::{Path, PathBuf};
+use process::Process;
+use std::future::pending;
+use std::io::IsTerminal;
+use std::sync::Arc;
 use std::time::Duration;
-use synod_api::Client;
-use synod_api::types::Status;
-use synod_chain::Chain;
 use synod_command::progress::Progress;
-use synod_command::status::{STATUS_TIMEOUT, line};
-use synod_node::Config;
-use synod_wire::{Address, Token};
+use tokio::sync::mpsc;
+use tokio::time::sleep;
 
-const LOOK_EVERY: Duration = Duration::from_millis(100);
-const TAIL_LINES: usize = 8;
-/// The file in the data directory that makes the instance this machine's own.
-const SALT: &str = "instance.salt";
+/// Advice waits this long after a start, so that the node's first lines do not hide it.
+const ADVICE_DELAY: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const HOW_TO_JOIN: &str = "To form one cluster, enter a class code:\n  \
+    join new     on one machine, which creates the code\n  \
+    join CODE    on the others";
 
 pub fn run(options: &Options<'_>, progress: Progress) -> anyhow::Result<()> {
     let plan = Plan::from(options, &synod_command::variable)?;
     plan.variables.warn();
-    // the child is told to die with the thread that made it: this one, which lives as long as the process
-    synod_command::runtime::serve(join(plan, progress))?
+    // The kernel kills the child when the thread that started it ends. This thread lives as long as the process.
+    synod_command::runtime::serve(async { Supervisor::new(plan)?.run(progress).await })?
 }
 
-async fn join(plan: Plan, progress: Progress) -> anyhow::Result<()> {
-    let mut stop = simulation::stop_asked()?;
-    let mut joined = tokio::select! {
-        joined = Joined::start(plan, progress) => joined?,
-        _ = stop.recv() => return Ok(()),
-    };
-    let (node, socket) = (joined.node, joined.control.clone());
-    let typed = async {
-        if at_terminal(node, socket).await == Ended::NobodyTypes {
-            std::future::pending::<()>().await;
-        }
-    };
-    let ended = tokio::select! {
-        ended = joined.monitor() => ended,
-        () = typed => Ok(()),
-        _ = stop.recv() => Ok(()),
-    };
-    // a node that ended is told by the error, which stands alone
-    if ended.is_ok() {
-        say("stopping");
-    }
-    joined.stop().await;
-    ended
+struct Supervisor {
+    plan: Plan,
+    /// `None` in a devnet and in the local cluster.
+    class: Option<Class>,
+    beacons: Option<Beacons>,
+    /// The prompt asks for a class code at most once.
+    may_ask: bool,
 }
 
-struct Joined {
-    node: u64,
-    chain: Chain,
-    api: Client,
-    child: tokio::process::Child,
-    log: Log,
-    agent: dstack_simulator::Running,
-    /// Wallet and instance were adopted by this process: once, or two machines of one number would take turns.
-    adopted: bool,
-    /// Gas was sent by this process, once for the same reason.
-    funded: bool,
-    reported: String,
-    control: PathBuf,
-    _sockets: tempfile::TempDir,
-    _lock: std::fs::File,
-}
-
-impl Joined {
-    async fn start(plan: Plan, progress: Progress) -> anyhow::Result<Self> {
-        let Plan {
-            node,
-            devnet,
-            mut flags,
-            variables,
-            data_dir,
-        } = plan;
-        let cluster = match devnet {
-            Some((endpoint, class)) => {
-                Cluster::of_devnet(&endpoint, &class, node, data_dir).await?
-            }
-            None => local::join(node, progress).await?,
+impl Supervisor {
+    fn new(mut plan: Plan) -> anyhow::Result<Self> {
+        let may_ask =
+            plan.devnet.is_none() && plan.choice.is_none() && std::io::stdin().is_terminal();
+        let class = match plan.choice.take() {
+            None => None,
+            Some(Choice::None) => lan::forget(plan.node).map(|()| None)?,
+            Some(Choice::New) => Some(Class::New(Arc::new(ClassCode::fresh()?))),
+            Some(Choice::Code(code)) => Some(Class::Existing(Arc::new(code))),
         };
-        let dir = cluster.dir.clone();
-        minted(&cluster.chain, node, cluster.chain.domain().contract).await?;
-        datadir::private_dir(&dir)?;
-        let lock = datadir::lock(&dir, "join.lock")?;
-        let salt = datadir::secret(&dir.join(SALT))?;
-        let (agent, sockets) = cluster.serve(node, &salt, &mut flags).await?;
-        let config = variables.resolve(&flags)?;
-        let api = Client::new(format!("http://{}", config.http).parse()?)?;
-        tell(&cluster.banner, &cluster.simulated, &dir, &config);
-        variables.announce();
-        let (program, log) = (child::program()?, dir.join("node.log"));
-        let (child, log) = child::spawn(&program, &flags, &[], &variables, &log)?;
-        Ok(Self {
-            node,
-            chain: cluster.chain,
-            api: api.with_timeout(STATUS_TIMEOUT),
-            child,
-            log,
-            agent,
-            adopted: false,
-            funded: false,
-            reported: String::new(),
-            control: dir.join(synod_node::datadir::CONTROL),
-            _sockets: sockets,
-            _lock: lock,
-        })
-    }
-
-    async fn monitor(&mut self) -> anyhow::Result<()> {
-        let node = self.node;
-        loop {
-            if let Some(status) = self.child.try_wait()? {
-                let (log, tail) = (self.log.path().display(), self.log.end(TAIL_LINES));
-                anyhow::bail!("Node {node} exited: {status}. Last lines of {log}:\n  {tail}");
-            }
-            // nobody answers while it begins
-            if let Ok(status) = self.api.status().await {
-                let line = line(&status);
-                if line != self.reported {
-                    say(&line);
-                    self.reported = line;
-                }
-                self.supply(&status).await?;
-            }
-            tokio::time::sleep(LOOK_EVERY).await;
-        }
-    }
-
-    async fn supply(&mut self, status: &Status) -> anyhow::Result<()> {
-        let phase = status.phase.as_str();
-        if !["waiting_for_adoption", "waiting_for_gas"].contains(&phase) {
-            return Ok(());
-        }
-        let address = |name: &str, text: &str| -> anyhow::Result<Address> {
-            text.parse()
-                .ok()
-                .with_context(|| format!("The node's /status has an invalid {name}: {text:?}"))
-        };
-        let wallet = address("wallet_address", &status.wallet_address)?;
-        let instance = address("instance_id", &status.instance_id)?;
-        let given = match phase {
-            "waiting_for_adoption" if !self.adopted => self.adopt(wallet, instance).await,
-            "waiting_for_adoption" => self.still_ours(wallet, instance).await,
-            _ if !self.funded => self.fund(wallet, instance).await,
-            _ => Ok(()),
-        };
-        match given {
-            // the node rides out an endpoint that is away, and so do we
-            Err(why) if simulation::is_chain_away(&why) => {
-                tracing::debug!("{why:#}");
-                Ok(())
-            }
-            other => other,
-        }
-    }
-
-    async fn adopt(&mut self, wallet: Address, instance: Address) -> anyhow::Result<()> {
-        let adoption = simulation::adopt(&self.chain, self.node, wallet, instance).await?;
-        self.adopted = true;
-        if adoption == Adoption::Made {
-            say(&format!(
-                "adopted     wallet {wallet} of instance {instance} for token {}",
-                self.node
-            ));
-        }
-        Ok(())
-    }
-
-    async fn fund(&mut self, wallet: Address, instance: Address) -> anyhow::Result<()> {
-        simulation::fund(&self.chain, self.node, wallet, instance).await?;
-        self.funded = true;
-        Ok(())
-    }
-
-    /// The node's page may lag behind our adoption; another adoption is another machine.
-    async fn still_ours(&self, wallet: Address, instance: Address) -> anyhow::Result<()> {
-        let node = self.node;
-        let state = self.chain.token(Token(node), wallet, instance).await?;
         anyhow::ensure!(
-            state.adopted,
-            "Token {node} no longer has wallet {wallet} adopted. Another machine also runs node {node}, or the owner \
-             revoked the adoption. Use another node number."
+            may_ask || class.is_some() || !plan.names_network,
+            "--host, --interface or --peers names a network, but the node has no class code. Pass --class new on one \
+             machine, and --class with the code that it prints on the others."
         );
-        Ok(())
+        let mut supervisor = Self {
+            plan,
+            class,
+            beacons: None,
+            may_ask,
+        };
+        if supervisor.plan.names_network {
+            supervisor.beacons()?;
+        } else if may_ask {
+            // A machine without a network runs the local cluster all the same, and `join` reports the error.
+            drop(supervisor.beacons());
+        }
+        Ok(supervisor)
     }
 
-    async fn stop(mut self) {
-        child::stop(vec![&mut self.child]).await;
-        self.agent.stop().await;
+    /// Starts the beacons, unless they are running.
+    fn beacons(&mut self) -> anyhow::Result<Beacons> {
+        let beacons = match self.beacons.take() {
+            Some(beacons) => beacons,
+            None => Beacons::start(self.plan.node, &self.plan.lan_addresses()?)?,
+        };
+        Ok(self.beacons.insert(beacons).clone())
     }
-}
 
-/// The token is there and its owner is the development account that we can sign for.
-async fn minted(chain: &Chain, node: u64, contract: Address) -> anyhow::Result<()> {
-    let expected = simulation::owner_address(node)?;
-    let state = chain.token(Token(node), expected, Address::ZERO).await?;
-    match state.owner {
-        Some(found) if found == expected => Ok(()),
-        Some(found) => anyhow::bail!(
-            "Token {node} of contract {contract} belongs to {found}, not to the development account {expected}. Use \
-             another node number."
-        ),
-        None => anyhow::bail!(
-            "Contract {contract} has no token {node}, although synod devnet mints 1 to {OWNERS}. Restart the devnet, \
-             or use another node number."
-        ),
+    async fn run(mut self, mut progress: Progress) -> anyhow::Result<()> {
+        let mut stop = simulation::stop_asked()?;
+        loop {
+            let mut process = tokio::select! {
+                process = self.start(progress) => process?,
+                _ = stop.recv() => return Ok(()),
+            };
+            let (requests, mut received) = mpsc::channel(1);
+            let requests = self.plan.devnet.is_none().then_some(requests);
+            let (node, socket) = (self.plan.node, process.control_socket());
+            let typed = async {
+                if prompt::of_node(node, socket, requests).await == Ended::NobodyTypes {
+                    pending::<()>().await;
+                }
+            };
+            let advice = self.advice();
+            let next = tokio::select! {
+                exited = process.monitor() => Err(exited),
+                class = self.next_class(&mut received) => Ok(Some(class)),
+                () = async { advice.await; pending().await } => Ok(None),
+                () = typed => Ok(None),
+                _ = stop.recv() => Ok(None),
+            };
+            match &next {
+                Ok(Some(_)) => say(&format!(
+                    "Leaving this cluster. Its data stays in {}.",
+                    process.dir().display()
+                )),
+                Ok(None) => say("stopping"),
+                Err(_) => {}
+            }
+            process.stop().await;
+            let Some(class) = next? else { return Ok(()) };
+            if class.is_none() {
+                lan::forget(node)?;
+                self.beacons = None;
+            }
+            (self.class, self.may_ask, progress) = (class, false, Progress::start());
+        }
     }
-}
 
-fn tell(banner: &str, simulated: &Simulated, dir: &Path, config: &Config) {
-    say(banner);
-    say(&simulated.shown());
-    say(&format!("data        {}", dir.display()));
-    say(&format!(
-        "node {}      {} (peers connect to {}); stop with Ctrl-C",
-        config.token,
-        config.api_url(),
-        config.link
-    ));
+    async fn start(&mut self, progress: Progress) -> anyhow::Result<Process> {
+        let beacons = self.class.is_some().then(|| self.beacons()).transpose()?;
+        let (plan, node) = (&self.plan, self.plan.node);
+        let (cluster, options) = match (&plan.devnet, self.class.as_ref().zip(beacons)) {
+            (Some((endpoint, code)), _) => {
+                drop(progress);
+                let cluster = Cluster::of_devnet(endpoint, code, node, plan.data_dir.clone());
+                (cluster.await?, (plan.flags.clone(), plan.variables.clone()))
+            }
+            (None, Some((class @ (Class::New(code) | Class::Existing(code)), beacons))) => {
+                beacons.announce(None);
+                let cluster = lan::join(node, class, &beacons, progress).await?;
+                (cluster, plan.on_lan(&beacons, code))
+            }
+            (None, None) => (local::join(node, progress).await?, plan.on_loopback()),
+        };
+        Process::start(node, cluster, options).await
+    }
+
+    /// Asks for the class code when another machine appears, or shows a new class's code.
+    fn advice(&self) -> impl Future<Output = ()> + use<> {
+        let text = match &self.class {
+            Some(Class::New(code)) => Some(format!(
+                "Class code: {0}\nOn each other machine, run `synod node` with another number, and enter: join {0}",
+                code.words()
+            )),
+            _ if self.may_ask && self.plan.names_network => Some(format!(
+                "This node runs on this machine only. {HOW_TO_JOIN}"
+            )),
+            _ => None,
+        };
+        let beacons = self.beacons.clone().filter(|_| self.may_ask);
+        async move {
+            sleep(ADVICE_DELAY).await;
+            if let Some(text) = text {
+                return say(&text);
+            }
+            while let Some(beacons) = &beacons {
+                if let Some((node, host)) = beacons.stranger() {
+                    return say(&format!(
+                        "Node {node} runs in another cluster, on {host}. {HOW_TO_JOIN}"
+                    ));
+                }
+                sleep(POLL_INTERVAL).await;
+            }
+        }
+    }
+
+    /// Waits for a valid `join` command. `None` selects the local cluster.
+    async fn next_class(&mut self, requests: &mut mpsc::Receiver<JoinRequest>) -> Option<Class> {
+        while let Some(JoinRequest { argument, refusal }) = requests.recv().await {
+            match self.choose(&argument).await {
+                Ok(class) => return class,
+                Err(why) => drop(refusal.send(format!("{why:#}"))),
+            }
+        }
+        pending().await
+    }
+
+    async fn choose(&mut self, argument: &str) -> anyhow::Result<Option<Class>> {
+        let present = self
+            .class
+            .as_ref()
+            .map(|(Class::New(code) | Class::Existing(code))| code);
+        match (argument.parse()?, present) {
+            (Choice::None, None) => anyhow::bail!("This node is in no class."),
+            (Choice::None, Some(_)) => Ok(None),
+            (_, Some(code)) => anyhow::bail!(
+                "This node is already in the class {}. To leave it, enter: join none",
+                code.words()
+            ),
+            (Choice::New, None) => {
+                self.beacons()?;
+                Ok(Some(Class::New(Arc::new(ClassCode::fresh()?))))
+            }
+            (Choice::Code(code), None) => {
+                lan::check_code(&code, self.plan.node, &self.beacons()?).await?;
+                Ok(Some(Class::Existing(Arc::new(code))))
+            }
+        }
+    }
 }

@@ -1,19 +1,20 @@
 //! Chooses the cluster to join, and checks the node's options before anything starts. The cluster supplies the chain,
 //! the contract and the guest agent. All other options pass through to the node.
 
+use super::beacons::{Addresses, Beacons};
 use super::endpoint::Endpoint;
-use crate::class::ClassCode;
-use crate::devnet::route_to;
+use crate::class::{Choice, ClassCode};
+use crate::devnet::{own_address, route_to};
 use crate::simulation::variables::{Environment, Variables};
 use crate::simulation::{OWNERS, discovery, flags};
 use anyhow::{Context, anyhow, bail, ensure};
-use std::net::UdpSocket;
+use std::net::{Ipv4Addr, SocketAddrV4, UdpSocket};
 use std::path::PathBuf;
 use synod_node::{Config, RawOptions};
 
 /// Options that point a node at a deployment. If a variable sets one, the node does not look for a devnet.
 const DEPLOYMENT: [&str; 4] = ["contract", "config", "rpc", "chain-id"];
-/// What `--join` finds out or makes itself.
+/// Options that the simulated cluster supplies.
 const OWN: &[&str] = &[
     "config",
     "rpc",
@@ -33,45 +34,43 @@ pub struct Options<'a> {
     pub flags: RawOptions,
     /// The address of a devnet.
     pub join: Option<&'a str>,
+    /// The class code. Without `join`, it can also be `new` or `none`.
     pub class: Option<&'a str>,
     /// Write debug lines to the node's log file.
     pub debug: bool,
 }
 
-pub(crate) struct Plan {
+pub(super) struct Plan {
     pub node: u64,
-    /// `None` selects the local cluster.
+    /// `None` selects a class on the LAN, or the local cluster.
     pub devnet: Option<(Endpoint, ClassCode)>,
-    /// The node's flags, without those that depend on the devnet's response.
+    /// What `--class` says, or the class in which this node last ran.
+    pub choice: Option<Choice>,
+    /// Whether an option names this machine's LAN address, or another machine.
+    pub names_network: bool,
+    /// The node's flags, without those that depend on the cluster.
     pub flags: RawOptions,
     pub variables: Variables,
     /// `None` selects the cluster's default.
     pub data_dir: Option<PathBuf>,
+    config: Config,
 }
 
 /// Whether a flag or a variable points the node at a deployment.
 pub fn is_deployed(flags: &RawOptions, env: Environment<'_>) -> bool {
+    OWN.iter().any(|name| flags.0.contains_key(name)) || deployment_variable(env).is_some()
+}
+
+/// The name of a variable that points the node at a deployment.
+pub fn deployment_variable(env: Environment<'_>) -> Option<String> {
     let variables = Variables::read(env, &RawOptions::default(), |_| None);
-    OWN.iter().any(|name| flags.0.contains_key(name))
-        || DEPLOYMENT.iter().any(|name| variables.get(name).is_some())
+    let (name, _) = DEPLOYMENT.iter().find_map(|option| variables.get(option))?;
+    Some(name.to_owned())
 }
 
 impl Plan {
-    pub(crate) fn from(options: &Options<'_>, env: Environment<'_>) -> anyhow::Result<Self> {
+    pub(super) fn from(options: &Options<'_>, env: Environment<'_>) -> anyhow::Result<Self> {
         let mut flags = options.flags.clone();
-        let devnet = match options.join {
-            Some(target) => Some(named(target, options.class)?),
-            // A node that restarts returns to its cluster, even if a devnet has started meanwhile.
-            None if super::local::is_running() && check_not_deployed(&flags, env).is_ok() => None,
-            None => discovered()?,
-        };
-        let own = OWN.iter().filter(|name| flags.0.contains_key(**name));
-        let own: Vec<String> = own.map(|name| format!("--{name}")).collect();
-        ensure!(
-            own.is_empty(),
-            "--join gets the chain, contract and guest agent from the devnet. Leave out {}.",
-            own.join(", ")
-        );
         if options.debug {
             flags.0.insert("log-level", "debug".to_owned());
         }
@@ -79,60 +78,185 @@ impl Plan {
             OWN.contains(&option)
                 .then_some("the devnet supplies the chain, contract and guest agent")
         });
+        let token = given(&flags, &variables, "token")
+            .context("No node number. Pass one, such as `synod node 1`.");
+        let node = token.and_then(|token| {
+            flags::up_to(OWNERS, token).map_err(|_| {
+                anyhow!(
+                    "A simulated cluster has no node {token:?}. Use a number from 1 to {OWNERS}."
+                )
+            })
+        });
+        let (devnet, choice) = select(options, node.as_ref().ok().copied(), env)?;
+        let node = node?;
+        // Gas is free here, so the highest node takes over at once. Takeovers are twenty times this far apart.
+        set_default(&mut flags, &variables, "preempt-after", "0.25");
         if devnet.is_none() {
-            check_not_deployed(&flags, env)?;
-            add_local_defaults(&mut flags, &variables);
+            // A placeholder, because the other anchor options are checked before the contract exists.
+            flags
+                .0
+                .insert("anchor-contract", format!("0x{}", "22".repeat(20)));
+            // The chain may be moving to another node just when the leader stops.
+            set_default(&mut flags, &variables, "fast-elections", "true");
         }
-        let given = |option: &str| {
-            let flag = flags.0.get(option).map(String::as_str);
-            flag.or_else(|| Some(variables.get(option)?.1))
-        };
-        let token = given("token").context("No node number. Pass one, such as `synod node 1`.")?;
-        let node = flags::up_to(OWNERS, token).map_err(|_| {
-            anyhow!("A simulated cluster has no node {token:?}. Use a number from 1 to {OWNERS}.")
-        })?;
         let config = variables.validate(&flags)?;
         ensure!(
             config.http.port() != 0,
             "--http-port 0 does not work in a simulated cluster, because synod must poll the node's API. Choose a port."
         );
-        if devnet.is_none() {
-            check_peers_are_local(node, &config)?;
+        if let Some((endpoint, _)) = &devnet {
+            let host = match given(&flags, &variables, "host") {
+                Some(_) => *config.link.ip(),
+                None => host_towards(endpoint.address)?,
+            };
+            for option in ["host", "interface"] {
+                set_default(&mut flags, &variables, option, host);
+            }
         }
-        let host = match (given("host"), &devnet) {
-            (Some(_), _) | (None, None) => *config.link.ip(),
-            (None, Some((endpoint, _))) => route_to(endpoint.address).map_err(|why| {
-                anyhow!(
-                    "No route to the devnet at {}: {why}. Check the network, or pass --host.",
-                    endpoint.address
-                )
-            })?,
-        };
-        let data_dir = given("data-dir").map(|_| config.data_dir);
-        let unset = ["host", "interface"].map(|option| given(option).is_none().then_some(option));
-        let unset = unset.into_iter().flatten();
-        flags
-            .0
-            .extend(unset.map(|option| (option, host.to_string())));
         Ok(Self {
             node,
+            names_network: devnet.is_none()
+                && (lan_host(&config).is_some() || remote_peer(&config).is_some()),
             devnet,
+            choice,
+            data_dir: given(&flags, &variables, "data-dir").map(|_| config.data_dir.clone()),
             flags,
             variables,
-            data_dir,
+            config,
         })
+    }
+
+    /// Where this node looks for other machines.
+    pub(super) fn lan_addresses(&self) -> anyhow::Result<Addresses> {
+        let host = *self.config.link.ip();
+        ensure!(
+            !host.is_loopback() || given(&self.flags, &self.variables, "host").is_none(),
+            "Other machines cannot reach --host {host}. Restart with this machine's LAN address, or without --host."
+        );
+        let host = match (lan_host(&self.config), remote_peer(&self.config)) {
+            (Some(host), _) => host,
+            (None, Some(peer)) => host_towards(peer)?,
+            (None, None) => own_address()?,
+        };
+        Addresses::new(host, &self.config)
+    }
+
+    /// The node's options in a class.
+    pub(super) fn on_lan(&self, beacons: &Beacons, class: &ClassCode) -> (RawOptions, Variables) {
+        let mut flags = self.flags.clone();
+        flags.0.insert("host", beacons.address.ip().to_string());
+        flags.0.insert("interface", beacons.interface.to_string());
+        set_default(
+            &mut flags,
+            &self.variables,
+            "multicast-group",
+            class.group(),
+        );
+        (flags, self.variables.clone())
+    }
+
+    /// The node's options in the local cluster. Those that name a network apply only once it has joined a class.
+    pub(super) fn on_loopback(&self) -> (RawOptions, Variables) {
+        let (mut flags, mut variables) = (self.flags.clone(), self.variables.clone());
+        if self.names_network {
+            for option in ["host", "interface", "peers"] {
+                flags.0.remove(option);
+                variables.remove(option);
+            }
+        } else {
+            set_default(&mut flags, &variables, "interface", self.config.link.ip());
+        }
+        (flags, variables)
     }
 }
 
-fn add_local_defaults(flags: &mut RawOptions, variables: &Variables) {
-    // A placeholder, because the other anchor options are checked before the contract exists.
-    flags
-        .0
-        .insert("anchor-contract", format!("0x{}", "22".repeat(20)));
-    // The chain may be moving to another node just when the leader stops.
-    if variables.get("fast-elections").is_none() {
-        flags.0.entry("fast-elections").or_insert("true".to_owned());
+type Selection = (Option<(Endpoint, ClassCode)>, Option<Choice>);
+
+/// Selects a devnet, a class, or neither for the local cluster.
+fn select(
+    options: &Options<'_>,
+    node: Option<u64>,
+    env: Environment<'_>,
+) -> anyhow::Result<Selection> {
+    if let Some(target) = options.join {
+        let devnet = named(target, options.class)?;
+        let own = OWN
+            .iter()
+            .filter(|name| options.flags.0.contains_key(**name));
+        let own: Vec<String> = own.map(|name| format!("--{name}")).collect();
+        ensure!(
+            own.is_empty(),
+            "--join gets the chain, contract and guest agent from the devnet. Leave out {}.",
+            own.join(", ")
+        );
+        return Ok((Some(devnet), None));
     }
+    // A real node whose contract was left out must fail, and not become a simulated one.
+    if let Some(name) = deployment_option(&options.flags, env) {
+        ensure!(
+            options.class.is_none(),
+            "--class without --join forms a simulated cluster, which does not take {name}. Leave out one of them."
+        );
+        let devnet = discovered()?.with_context(|| {
+            format!(
+                "No contract address. Pass --contract (SYNOD_CONTRACT). For a simulated cluster, leave out {name}, or \
+                 run `synod devnet` or `synod up`."
+            )
+        })?;
+        return Ok((Some(devnet), None));
+    }
+    // A node that restarts returns to its cluster, even with `--class new`, or if a devnet has started meanwhile.
+    let choice = match options
+        .class
+        .map(str::parse)
+        .transpose()
+        .context("--class")?
+    {
+        asked @ (None | Some(Choice::New)) => {
+            let remembered = node.map(super::lan::remembered).transpose()?.flatten();
+            remembered.map(Choice::Code).or(asked)
+        }
+        asked => asked,
+    };
+    match choice.is_some() || super::local::is_running() {
+        true => Ok((None, choice)),
+        false => Ok((discovered()?, None)),
+    }
+}
+
+fn given<'a>(flags: &'a RawOptions, variables: &'a Variables, option: &str) -> Option<&'a str> {
+    let flag = flags.0.get(option).map(String::as_str);
+    flag.or_else(|| Some(variables.get(option)?.1))
+}
+
+fn set_default(
+    flags: &mut RawOptions,
+    variables: &Variables,
+    option: &'static str,
+    value: impl ToString,
+) {
+    if given(flags, variables, option).is_none() {
+        flags.0.insert(option, value.to_string());
+    }
+}
+
+/// The LAN address that `--host` or `--interface` names.
+fn lan_host(config: &Config) -> Option<Ipv4Addr> {
+    let named = [*config.link.ip(), config.interface];
+    named
+        .into_iter()
+        .find(|it| !it.is_loopback() && !it.is_unspecified())
+}
+
+fn remote_peer(config: &Config) -> Option<SocketAddrV4> {
+    // Only an address of this machine can be bound.
+    let mut peers = config.peers.values().copied();
+    peers.find(|peer| UdpSocket::bind((*peer.ip(), 0)).is_err())
+}
+
+fn host_towards(target: SocketAddrV4) -> anyhow::Result<Ipv4Addr> {
+    route_to(target)
+        .map_err(|why| anyhow!("No route to {target}: {why}. Check the network, or pass --host."))
 }
 
 fn named(target: &str, class: Option<&str>) -> anyhow::Result<(Endpoint, ClassCode)> {
@@ -161,35 +285,13 @@ fn discovered() -> anyhow::Result<Option<(Endpoint, ClassCode)>> {
         .map(|devnet| (Endpoint::at(devnet.address), devnet.class)))
 }
 
-/// A real node whose contract was left out must fail, and not become a simulated one.
-fn check_not_deployed(flags: &RawOptions, env: Environment<'_>) -> anyhow::Result<()> {
+/// The name of a flag or variable that only a deployed node, or a node of a devnet, can have.
+fn deployment_option(flags: &RawOptions, env: Environment<'_>) -> Option<String> {
     let variables = Variables::read(env, flags, |_| None);
-    for option in OWN.iter().chain(&NOT_LOCAL) {
+    OWN.iter().chain(&NOT_LOCAL).find_map(|option| {
         let flag = flags.0.contains_key(option).then(|| format!("--{option}"));
-        if let Some(name) = flag.or_else(|| Some(variables.get(option)?.0.to_owned())) {
-            bail!(
-                "No contract address. Pass --contract (SYNOD_CONTRACT). For a simulated cluster, leave out {name}, or \
-                 run `synod devnet` or `synod up`."
-            );
-        }
-    }
-    Ok(())
-}
-
-/// Each machine would form a cluster of its own.
-fn check_peers_are_local(node: u64, config: &Config) -> anyhow::Result<()> {
-    // Only an address of this machine can be bound.
-    let mut hosts = config.peers.values().map(|peer| *peer.ip());
-    let Some(host) = hosts.find(|host| UdpSocket::bind((*host, 0)).is_err()) else {
-        return Ok(());
-    };
-    bail!(
-        "--peers names another machine ({host}), but nodes on several machines must share a chain.\n\
-         Stop the nodes that already run. On one machine, run:\n  synod devnet --lan\n\
-         Then start each node with the address and the class code that it prints:\n  \
-         synod node {node} --join HOST:8545 --class WORDS\n\
-         Add --peers to that command only if the network blocks multicast."
-    )
+        flag.or_else(|| Some(variables.get(option)?.0.to_owned()))
+    })
 }
 
 #[cfg(test)]

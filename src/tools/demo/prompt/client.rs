@@ -59,7 +59,9 @@ pub(super) fn describe(node: u64, why: &Error) -> String {
             format!("Node {node} did not answer {path} within {after:?}. Try again.")
         }
         ErrorKind::Problem(problem) if problem.error.is_empty() => cause,
-        ErrorKind::Problem(problem) if problem.detail.is_empty() => plain(&problem.error),
+        ErrorKind::Problem(problem) if adds_nothing(&problem.detail, &problem.error) => {
+            plain(&problem.error)
+        }
         ErrorKind::Problem(problem) => {
             format!("{}\n  {}", plain(&problem.error), plain(&problem.detail))
         }
@@ -70,6 +72,11 @@ pub(super) fn describe(node: u64, why: &Error) -> String {
             "Cannot read node {node}'s response to {path}: {cause}. Check that the node runs the same version of synod."
         ),
     }
+}
+
+/// Whether the detail is empty, or gives the same reason after its own prefix.
+fn adds_nothing(detail: &str, error: &str) -> bool {
+    error.ends_with(detail.split_once(": ").map_or(detail, |(_, reason)| reason))
 }
 
 /// True if no process listens on the socket.
@@ -107,6 +114,10 @@ mod tests {
             (
                 r#"{"error":"Cannot trade with yourself","detail":"expected another","status":409}"#,
                 "Cannot trade with yourself\n  expected another",
+            ),
+            (
+                r#"{"error":"No: busy","detail":"Not done: busy"}"#,
+                "No: busy",
             ),
             (r#"{"error":"Not now"}"#, "Not now"),
             (r#"{"error":"Not now","detail":""}"#, "Not now"),

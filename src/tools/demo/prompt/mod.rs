@@ -13,7 +13,7 @@ mod words;
 
 pub(crate) use processes::{Process, Processes};
 pub use run::Ended;
-pub(crate) use run::{Seat, run};
+pub(crate) use run::{JoinRequest, Seat, run};
 pub(crate) use screen::say;
 pub(crate) use words::{Experiment, parse_experiment};
 
@@ -22,22 +22,32 @@ use std::path::PathBuf;
 use std::time::Duration;
 use synod_api::client::Method;
 use synod_api::types::Acknowledgement;
+use tokio::sync::mpsc;
 
-/// Between two looks for the socket of a node that starts.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+/// How often the prompt checks for the socket of a node that is starting.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The prompt of one node, in this process or a child of it. When somebody leaves, the node is asked to leave too;
-/// whoever called waits for its end, which comes with [`Ended::Leave`]. With [`Ended::NobodyTypes`] it goes on alone.
+/// Runs the prompt of one node, which is in this process or a child of it. After [`Ended::Leave`] the node has been asked
+/// to stop, and the caller waits for it. After [`Ended::NobodyTypes`] it keeps running.
 pub async fn at_terminal(node: u64, socket: PathBuf) -> Ended {
-    // whoever waits for us waits for the node's end as well, so this ends
+    of_node(node, socket, None).await
+}
+
+/// Like [`at_terminal`]. With `joins`, the prompt also has the command `join`.
+pub(crate) async fn of_node(
+    node: u64,
+    socket: PathBuf,
+    joins: Option<mpsc::Sender<JoinRequest>>,
+) -> Ended {
+    // The caller cancels this if the node exits.
     while !socket.exists() {
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     let seat = Seat {
         node,
         socket: socket.clone(),
     };
-    let ended = run(vec![seat], None).await;
+    let ended = run(vec![seat], None, joins).await;
     if ended == Ended::Leave
         && let Ok(Node { api, .. }) = Node::new(node, &socket)
         && let Err(why) = api

@@ -14,6 +14,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use synod_api::client::{Error, Method};
 use synod_api::types::{Incremented, Trade};
 use synod_command::output::plain;
+use tokio::sync::{mpsc, oneshot};
 use tokio::task::{JoinSet, spawn_blocking};
 
 /// A node that went or has not begun is looked for this often.
@@ -48,14 +49,25 @@ pub enum Ended {
     NobodyTypes,
 }
 
-/// Talk until somebody leaves. Dropped, the terminal is as it was.
-pub(crate) async fn run(seats: Vec<Seat>, lab: Option<&dyn Processes>) -> Ended {
+/// A `join` command. The receiver either sends the reason why it refuses, or drops the prompt.
+pub(crate) struct JoinRequest {
+    pub argument: String,
+    pub refusal: oneshot::Sender<String>,
+}
+
+/// Runs commands until the user leaves. Dropping the future restores the terminal's settings.
+pub(crate) async fn run(
+    seats: Vec<Seat>,
+    lab: Option<&dyn Processes>,
+    joins: Option<mpsc::Sender<JoinRequest>>,
+) -> Ended {
     let Some(mut keys) = Keys::open() else {
         return Ended::NobodyTypes;
     };
     let Some(mut prompt) = Prompt::new(&seats, lab, !keys.seated) else {
         return Ended::NobodyTypes;
     };
+    prompt.joins = joins;
     if keys.seated {
         prompt.banner().await;
     }
@@ -107,6 +119,7 @@ struct Prompt<'a> {
     here: Node,
     seats: Vec<Node>,
     lab: Option<&'a dyn Processes>,
+    joins: Option<mpsc::Sender<JoinRequest>>,
     /// Lines come from a pipe: nobody looks at an answer before the next one.
     piped: bool,
     /// Up to here the log has what earlier lines of a pipe did, and the next node that is asked may have applied less.
@@ -133,6 +146,7 @@ impl<'a> Prompt<'a> {
             here,
             seats,
             lab,
+            joins: None,
             piped,
             done: 0,
             incremented: 0,
@@ -172,7 +186,9 @@ impl<'a> Prompt<'a> {
         }
         match command {
             Command::Nothing | Command::Quit => Ok(String::new()),
+            Command::Help if self.joins.is_some() => Ok(show::help(false) + show::JOIN_HELP),
             Command::Help => Ok(show::help(self.lab.is_some())),
+            Command::Join(argument) => self.join(argument).await,
             Command::Status => self.status().await,
             Command::Balance => Ok(show::balance(&api.balances().await?)),
             Command::Trade {
@@ -224,6 +240,16 @@ impl<'a> Prompt<'a> {
                 lab.run(experiment).await
             }
         }
+    }
+
+    async fn join(&self, argument: String) -> anyhow::Result<String> {
+        let joins = self.joins.as_ref().context(
+            "'join' works only for a `synod node N` that has no devnet and no contract. Start one in another terminal.",
+        )?;
+        let (refusal, refused) = oneshot::channel();
+        // If the supervisor is stopping, there is no reply.
+        drop(joins.send(JoinRequest { argument, refusal }).await);
+        Ok(refused.await.unwrap_or_default())
     }
 
     /// A follower forwards the increment to the leader.

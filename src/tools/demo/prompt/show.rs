@@ -25,7 +25,11 @@ pub(crate) fn banner(node: u64, attestation: &str) -> String {
     format!("{line}\n  ENERGY TRADING NODE {node}{worth}\n  Type 'help' for commands\n{line}")
 }
 
-/// The words, one a line.
+/// The line that `help` adds at a prompt that has this command.
+pub(crate) const JOIN_HELP: &str =
+    "\n  join       - Form a cluster with other machines: join new | <class code> | none";
+
+/// Lists the commands, one on each line.
 pub(crate) fn help(several: bool) -> String {
     const WORDS: &[(&str, &str)] = &[
         ("help", "Show this list"),
@@ -116,6 +120,8 @@ pub(crate) fn status(block: &StatusBlock<'_>) -> String {
         "FOLLOWER"
     };
     let coordinator = match status.leader_token {
+        // The contract still names a leader that has stepped down.
+        Some(leader) if leader == *node && !status.is_leader => "none".to_owned(),
         Some(leader) if failed(block.members, leader) => format!("none (Node {leader} failed)"),
         Some(leader) => format!("Node {leader}"),
         None => "none".to_owned(),
@@ -164,7 +170,7 @@ fn vector(clock: &ClockView) -> String {
     format!("[{}]", entries.join(", "))
 }
 
-/// Who is heard; a suspected node counts until it has failed, as in the prototype.
+/// The nodes that are reachable. A suspected node counts until it has failed.
 fn active(members: &Members) -> Vec<u64> {
     let heard = |m: &&Member| ["SELF", "ALIVE", "SUSPECTED"].contains(&m.state.as_str());
     let active = members.members.iter().filter(heard);
@@ -182,6 +188,7 @@ pub(crate) fn nodes(members: &Members, killed: &[u64]) -> String {
     for member in &members.members {
         let state = member.state.to_lowercase();
         let known = match state.as_str() {
+            _ if member.left => "left",
             "self" | "alive" => "active",
             other => other,
         };
@@ -311,6 +318,10 @@ mod tests {
                 member(3, "ALIVE", true),
                 member(4, "FAILED", false),
                 member(5, "UNKNOWN", false),
+                Member {
+                    left: true,
+                    ..member(6, "UNKNOWN", false)
+                },
             ],
             ..Members::default()
         }
@@ -460,6 +471,7 @@ Available Commands:
             .replace("Coordinator: Node 3", "Coordinator: Node 1");
         assert_eq!(shown(&status, true), leading);
         status.is_leader = false;
+        assert!(shown(&status, true).contains("Role: FOLLOWER\n  Coordinator: none\n"));
         status.recoveries = 2;
         let recoveries = synod_command::status::recoveries(2).unwrap();
         assert!(shown(&status, true).contains(&format!("  Recoveries: {recoveries}\n=")));
@@ -493,7 +505,8 @@ Known Nodes:
   Node 2 (suspected)
   Node 3 (coordinator, active)
   Node 4 (failed, killed)
-  Node 5 (unknown)";
+  Node 5 (unknown)
+  Node 6 (left)";
         assert_eq!(nodes(&members(), &[4]), list);
     }
 

@@ -4,6 +4,7 @@ mod experiment;
 mod money;
 mod store;
 
+use crate::class::ClassCode;
 pub(crate) use experiment::Experiment;
 use experiment::one_node;
 use money::{has_decimals, resembles_price};
@@ -48,6 +49,8 @@ pub(crate) enum Command {
     Increment(u64),
     Counter,
     Store(StoreCommand),
+    /// Move to another cluster. The supervisor parses the argument.
+    Join(String),
     Quit,
     /// Talk to this node from now on.
     Use(u64),
@@ -188,6 +191,9 @@ pub(crate) fn parse(line: &str, place: Origin) -> Result<Command, Misunderstood>
         "counter" => alone("counter", Command::Counter),
         "put" | "get" | "del" => store::parse(&name, value(line)).map(Command::Store),
         "use" => needs_up("use").and(one_node("use <node_id>", &rest).map(Command::Use)),
+        "join" if rest.is_empty() => Err(Misunderstood::Usage("join new | <class code> | none")),
+        "join" => Ok(Command::Join(rest.join(" "))),
+        _ if value(line).parse::<ClassCode>().is_ok() => Ok(Command::Join(value(line).to_owned())),
         name => Err(Misunderstood::Unknown(shown(name))),
     }
 }

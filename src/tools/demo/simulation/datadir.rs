@@ -127,8 +127,8 @@ fn read(path: &Path) -> anyhow::Result<Option<Vec<u8>>> {
     }
 }
 
-/// Whole or not at all, readable by the owner only.
-fn write(path: &Path, bytes: &[u8]) -> anyhow::Result<()> {
+/// Replaces a file atomically. Only its owner can read it.
+pub(crate) fn write(path: &Path, bytes: &[u8]) -> anyhow::Result<()> {
     let beside = path.with_extension("new");
     let write = || -> std::io::Result<()> {
         let mut file = private().truncate(true).open(&beside)?;

@@ -5,6 +5,7 @@
 
 pub(crate) mod child;
 pub(crate) mod datadir;
+pub(crate) mod description;
 pub(crate) mod discovery;
 pub(crate) mod flags;
 pub(crate) mod log;
@@ -117,6 +118,10 @@ pub(crate) fn chain_shown(rpc: &str, other: Option<u16>) -> String {
         Some(port) => format!("forwarded to port {port}"),
         None => "embedded revm, no consensus".to_owned(),
     };
+    chain_banner(rpc, &kind)
+}
+
+pub(crate) fn chain_banner(rpc: &str, kind: &str) -> String {
     format!("chain       {rpc} (development chain, id {DEV_CHAIN_ID}, {kind})")
 }
 

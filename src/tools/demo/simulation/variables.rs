@@ -62,6 +62,11 @@ impl Variables {
         Some((&found.name, &found.value))
     }
 
+    /// Stops passing on the variables that set this option.
+    pub(crate) fn remove(&mut self, option: &str) {
+        self.applied.retain(|it| it.option != option);
+    }
+
     pub(crate) fn environment(&self) -> impl Iterator<Item = (&str, &str)> {
         let applied = self.applied.iter();
         let applied = applied.map(|it| (it.name.as_str(), it.value.as_str()));

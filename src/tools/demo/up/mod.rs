@@ -108,7 +108,7 @@ async fn converse(plan: &Plan, dir: &Path, lab: &Lab, ready: &Notify) {
             socket: supervisor::home(dir, node).join("control.sock"),
         };
         let seats = (1..=plan.nodes).map(seat).collect();
-        match prompt::run(seats, Some(lab)).await {
+        match prompt::run(seats, Some(lab), None).await {
             Ended::Leave => return,
             Ended::NobodyTypes => {}
         }
