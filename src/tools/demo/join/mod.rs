@@ -18,6 +18,7 @@ pub use plan::{Options, deployment_variable, is_deployed};
 use crate::class::{Choice, ClassCode};
 use crate::prompt::{self, Ended, JoinRequest, say};
 use crate::simulation;
+use anyhow::Context;
 use beacons::Beacons;
 use cluster::Cluster;
 use lan::Class;
@@ -135,7 +136,9 @@ impl Supervisor {
     }
 
     async fn start(&mut self, progress: Progress) -> anyhow::Result<Process> {
-        let beacons = self.class.is_some().then(|| self.beacons()).transpose()?;
+        let beacons = self.class.is_some().then(|| self.beacons()).transpose();
+        let beacons = beacons
+            .context("cannot run in a class (to run on this machine only, pass --class none)")?;
         let (plan, node) = (&self.plan, self.plan.node);
         let (cluster, options) = match (&plan.devnet, self.class.as_ref().zip(beacons)) {
             (Some((endpoint, code)), _) => {
