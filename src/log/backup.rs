@@ -148,13 +148,7 @@ impl RestoredLog {
         let last = header.last.ok_or_else(|| invalid("the backup is empty"))?;
         let store = LogStore::open(&restored.dir, owner).map_err(io::Error::other)?;
         tokio::runtime::Handle::current().block_on(async {
-            // No token has the id 0, so this vote helps no candidate.
-            let vote = Vote {
-                term: last.term,
-                voted_for: 0,
-                committed: false,
-            };
-            store.save_vote(vote).await?;
+            store.save_vote(Vote::for_nobody(last.term)).await?;
             store.record_level(state.log.level).await?;
             store.go_on_from(last, header.chain).await?;
             store.close().await;

@@ -1,7 +1,9 @@
 //! Opens a log's directory, checks that its snapshot and entries belong together, and starts the log on them.
 
+mod entries;
 mod in_place;
 mod repair;
+mod snapshot;
 
 pub use in_place::{PendingRepair, RepairObstacle};
 
@@ -161,7 +163,7 @@ impl Files {
     pub fn end(&self) -> (u64, u64) {
         let last = match &self.content {
             Content::Checked(checked, _) => checked.0.last(),
-            Content::Damaged(repair, _) => return (0, repair.log.segments().end_index()),
+            Content::Damaged(repair, _) => return (0, repair.entries.end_index()),
         };
         (last.map_or(0, |it| it.term), log_index(last))
     }
@@ -206,6 +208,8 @@ impl Files {
             let (store, snapshots, restored) = *checked;
             let storage = (store.clone(), Arc::clone(&snapshots), restored);
             let path = settings.dir.clone();
+            let doubt =
+                quarantine::doubt(snapshots.folder()).map_err(|why| told(&path, why.into()))?;
             let started = Log::start(storage, state, batchers, settings, fence, transport).await;
             // Raft has read an older entry than the checks have. The next start must not get this far again.
             if let Some(what) = store.damage().filter(|_| started.is_err()) {
@@ -214,6 +218,9 @@ impl Files {
                 return Err(OpenError::Damaged { path, what });
             }
             let log = started?;
+            if let Some(doubt) = doubt {
+                log.set_doubt(doubt);
+            }
             if let Some(repaired) = repaired {
                 log.set_repaired(repaired);
             }
@@ -296,6 +303,7 @@ impl Files {
         snapshots.remove_draft();
         snapshots.remove_copy();
         snapshots.remove_superseded();
+        snapshots.ensure_checksums();
         Ok((store, Arc::new(snapshots), restored))
     }
 }

@@ -1,6 +1,8 @@
 //! The snapshot files of a log. A snapshot replaces the entries before it, on this disk and for members that need
 //! compacted entries. A file gets its final name only when it is complete and durable.
 
+mod checksums;
+pub(crate) mod damaged;
 pub(crate) mod file;
 pub(crate) mod queue;
 pub mod schedule;
@@ -18,6 +20,8 @@ use crate::storage::folder::{Directory, Folder};
 use crate::storage::space::DiskSpace;
 use crate::storage::{io_errors, is_damage};
 use crate::util::lock;
+use checksums::Checksummer;
+use damaged::DamagedSnapshot;
 use file::{Draft, Partial, Reader, SnapshotFile, read_prefix};
 use queue::{Queue, Ticket};
 use signatures::Signatures;
@@ -73,6 +77,8 @@ pub struct Snapshots {
     renaming: Mutex<()>,
     turn: Arc<tokio::sync::Mutex<()>>,
     newest: Mutex<Option<Arc<SnapshotFile>>>,
+    /// Only a start sets this, until it has replaced the file.
+    damaged: Mutex<Option<Arc<DamagedSnapshot>>>,
     known: Mutex<VecDeque<SnapshotId>>,
     indexes: watch::Sender<SnapshotIndexes>,
 }
@@ -99,6 +105,7 @@ impl Snapshots {
             renaming: Mutex::default(),
             turn: Arc::default(),
             newest: Mutex::default(),
+            damaged: Mutex::default(),
             known: Mutex::default(),
             indexes: watch::Sender::default(),
         }
@@ -123,6 +130,34 @@ impl Snapshots {
         let file = SnapshotFile::new(page, decoded.id, decoded.header.clone());
         self.publish(Arc::new(file), 0);
         Ok(Some(decoded))
+    }
+
+    /// Stores the checksums of the loaded snapshot, unless they are there and intact.
+    pub(crate) fn ensure_checksums(&self) {
+        let recorded = checksums::load(&*self.folder).map(|(id, _)| id);
+        if let Some(file) = self.newest().filter(|it| Some(it.id) != recorded)
+            && let Ok(computed) = Checksummer::after(file.reader())
+        {
+            checksums::store(&*self.folder, file.id, &computed.finish());
+        }
+    }
+
+    /// Records that [`Self::load`] has found no snapshot, or a damaged one that may have had one of these hashes.
+    pub(crate) fn mark_damaged(&self, hashes: Vec<Hash>) -> io::Result<()> {
+        let name = *lock(&self.name);
+        let file = self.is_stored().then(|| self.folder.open(name));
+        let damaged = DamagedSnapshot {
+            file: file.transpose()?.map(Arc::from),
+            hashes,
+            checksums: checksums::load(&*self.folder),
+        };
+        let is_known = damaged.file.is_some() || damaged.checksums.is_some();
+        *lock(&self.damaged) = is_known.then(|| Arc::new(damaged));
+        Ok(())
+    }
+
+    pub(crate) fn damaged(&self) -> Option<Arc<DamagedSnapshot>> {
+        lock(&self.damaged).clone()
     }
 
     /// Whether the directory has a snapshot, loaded or not.
@@ -174,6 +209,11 @@ impl Snapshots {
         known.iter().find(|id| id.index == index).copied()
     }
 
+    /// The recent snapshots that this node has computed or installed.
+    pub(crate) fn known(&self) -> Vec<SnapshotId> {
+        lock(&self.known).iter().copied().collect()
+    }
+
     /// Begins a snapshot. There must be only one draft at a time.
     pub fn draft(&self) -> Draft {
         Draft::new(self.folder.open(DRAFT))
@@ -194,8 +234,7 @@ impl Snapshots {
             let (name, _renaming) = (name_of(&file)?, lock(&self.renaming));
             self.folder.rename(DRAFT, name)?;
             self.folder.sync()?;
-            self.use_name(name);
-            self.publish(Arc::new(file), previous);
+            self.take_over(name, Arc::new(file), previous);
             Ok(())
         });
         // A failed draft would keep the space that the log needs.
@@ -210,8 +249,7 @@ impl Snapshots {
         let (name, _renaming) = (name_of(&file)?, lock(&self.renaming));
         space.patiently(|| self.folder.rename(PARTIAL, name))?;
         space.patiently(|| self.folder.sync())?;
-        self.use_name(name);
-        self.publish(file, 0);
+        self.take_over(name, file, 0);
         Ok(())
     }
 
@@ -270,26 +308,28 @@ impl Snapshots {
         self.with_space(Partial::empty(self.folder.open(COPY)?, id)?)
     }
 
-    /// Renames a verified copy over the damaged file, unless a newer snapshot has replaced that meanwhile.
+    /// Renames a verified copy over the damaged file of a running log, unless a newer snapshot has replaced that.
     pub(crate) fn replace_damaged(&self, mut copy: Partial) -> io::Result<()> {
         let _renaming = lock(&self.renaming);
-        let (loaded, name) = (self.newest(), *lock(&self.name));
-        if loaded.as_ref().is_some_and(|it| it.id.hash != copy.id.hash) {
+        let Some(loaded) = self.newest().filter(|it| it.id.hash == copy.id.hash) else {
             return Ok(());
-        }
-        copy.id = loaded.as_ref().map_or(copy.id, |it| it.id);
-        let file = copy.finish(
-            loaded
-                .as_ref()
-                .map(|it| it.header.clone())
-                .unwrap_or_default(),
-        )?;
+        };
+        copy.id = loaded.id;
+        self.adopt_copy(copy.finish(loaded.header.clone())?)
+    }
+
+    /// Makes the file that [`Self::begin_copy`] has opened the newest snapshot.
+    pub(crate) fn adopt_copy(&self, file: SnapshotFile) -> io::Result<()> {
+        // A start prefers this name, so no damaged file may keep it.
+        let name = match self.exists(FILE) {
+            true => FILE,
+            false => name_of(&file)?,
+        };
         self.folder.rename(COPY, name)?;
         self.folder.sync()?;
-        if loaded.is_some() {
-            let previous = self.indexes.borrow().previous;
-            self.publish(Arc::new(file), previous);
-        }
+        let previous = self.indexes.borrow().previous;
+        self.take_over(name, Arc::new(file), previous);
+        *lock(&self.damaged) = None;
         Ok(())
     }
 
@@ -315,12 +355,15 @@ impl Snapshots {
         }
     }
 
-    /// A snapshot is durable under this name.
-    fn use_name(&self, name: &'static str) {
+    /// Publishes a file that is durable under this name.
+    fn take_over(&self, name: &'static str, file: Arc<SnapshotFile>, previous: u64) {
         *lock(&self.name) = name;
         if name == FILE {
             self.remove(RELEASED_FILE);
         }
+        // The old checksums go before compaction can remove the entries that follow their snapshot.
+        checksums::store(&*self.folder, file.id, &file.checksums);
+        self.publish(file, previous);
     }
 
     /// A file that cannot be opened may still exist.
@@ -361,7 +404,7 @@ impl Snapshots {
 }
 
 pub(crate) fn is_snapshot_file(name: &str) -> bool {
-    [FILE, RELEASED_FILE].contains(&name)
+    [FILE, RELEASED_FILE, checksums::FILE].contains(&name)
 }
 
 fn name_of(file: &SnapshotFile) -> io::Result<&'static str> {

@@ -70,6 +70,7 @@ struct Inner {
     disk_reads: AtomicU64,
     commit_timer: CommitTimer,
     damage: repair::KnownDamage,
+    level_at_start: FeatureLevel,
 }
 
 /// A handle to the stored log. Clones are cheap and refer to the same log.
@@ -119,6 +120,7 @@ impl LogStore {
             disk_reads: AtomicU64::new(0),
             commit_timer: CommitTimer::default(),
             damage: repair::KnownDamage::default(),
+            level_at_start: found.level,
         })))
     }
 
@@ -128,6 +130,11 @@ impl LogStore {
 
     pub(crate) fn commit_timer(&self) -> &CommitTimer {
         &self.0.commit_timer
+    }
+
+    /// The feature level that the manifest had when it was opened.
+    pub(crate) fn level_at_start(&self) -> FeatureLevel {
+        self.0.level_at_start
     }
 
     /// The last id on disk.

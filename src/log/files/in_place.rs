@@ -1,6 +1,8 @@
-//! Repairs a log in place before Raft starts. The node keeps its vote and every entry, and takes no part in the cluster
-//! meanwhile. It only supplies its own readable entries, because its peers may be waiting too.
+//! Fetches what a damaged log lacks before Raft starts. The node takes no part in the cluster meanwhile. It only
+//! supplies what is readable of its own files, because its peers may be waiting too.
 
+use super::entries::Entries;
+use super::snapshot::SnapshotRepair;
 use crate::fencing::{Peer, Refusal};
 use crate::format::audit::{Audit, Finding};
 use crate::format::repair::SourceStatus;
@@ -10,14 +12,15 @@ use crate::raft::Transport;
 use crate::raft::repair::{Attempts, Sources, Supplier};
 use crate::runtime::run_blocking;
 use crate::snapshot::Snapshots;
-use crate::storage::disk::{DamagedSegment, GappedLog, purge_point};
+use crate::storage::disk::DamagedSegment;
 use crate::storage::is_damage;
 use crate::util::lock;
 use futures_util::future::BoxFuture;
 use std::io;
+use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
-use synod_wire::{ChainView, Hash, Member, Token};
+use synod_wire::{ChainView, Member, Token};
 use tokio::time::{Instant, sleep};
 
 /// What a [`PendingRepair`] waits for.
@@ -25,6 +28,8 @@ use tokio::time::{Instant, sleep};
 #[derive(Clone, PartialEq, Eq)]
 pub enum RepairObstacle {
     SilentVoters(Vec<Token>),
+    /// A peer has a snapshot that this node needs, and too few voters can confirm it.
+    UnconfirmedSnapshot,
     /// The error with which the disk has refused the copy.
     Disk(String),
 }
@@ -32,13 +37,11 @@ pub enum RepairObstacle {
 /// A damaged log that needs bytes from the other members before it can start.
 #[doc(hidden)]
 pub struct PendingRepair {
-    pub(super) log: GappedLog,
+    pub(super) entries: Arc<Entries>,
     snapshots: Arc<Snapshots>,
+    snapshot: Arc<SnapshotRepair>,
     token: Token,
-    schema: State,
     reason: String,
-    /// If the snapshot is damaged, the hashes that it may have had: the stored one, and that of its bytes.
-    snapshot_hashes: Mutex<Vec<Hash>>,
     /// The other members, and whether each is a voter.
     pub(crate) members: Mutex<Vec<(Peer, bool)>>,
     obstacle: Mutex<Option<RepairObstacle>>,
@@ -46,22 +49,31 @@ pub struct PendingRepair {
     supplier: Supplier,
 }
 
+/// The result of one attempt.
+enum Outcome {
+    /// Some file is better now.
+    Progress,
+    /// Only a snapshot that too few voters confirm would help.
+    Unconfirmed,
+    Nothing,
+}
+
 impl PendingRepair {
     pub(super) fn new(
         token: Token,
         schema: State,
-        log: GappedLog,
+        entries: Entries,
         snapshots: Snapshots,
-        hashes: Vec<Hash>,
         reason: &str,
     ) -> Self {
+        let (entries, snapshots) = (Arc::new(entries), Arc::new(snapshots));
+        let snapshot = SnapshotRepair::new(Arc::clone(&snapshots), Arc::clone(&entries), schema);
         Self {
-            log,
-            snapshots: Arc::new(snapshots),
+            entries,
+            snapshots,
+            snapshot: Arc::new(snapshot),
             token,
-            schema,
             reason: reason.to_owned(),
-            snapshot_hashes: Mutex::new(hashes),
             members: Mutex::default(),
             obstacle: Mutex::default(),
             is_abandoned: AtomicBool::default(),
@@ -95,9 +107,13 @@ impl PendingRepair {
         *lock(&self.members) = others.map(listed).collect();
     }
 
-    /// Stops waiting for silent voters, because the owner says that they are lost. Returns false if it waits for none.
+    /// Stops waiting for other voters, because the owner says that they are lost. The node then takes a snapshot without
+    /// their confirmation, or sets its files aside. Returns false if it waits for none.
     pub fn abandon(&self) -> bool {
-        let waits = matches!(self.obstacle(), Some(RepairObstacle::SilentVoters(_)));
+        let waits = match self.obstacle() {
+            Some(RepairObstacle::SilentVoters(_) | RepairObstacle::UnconfirmedSnapshot) => true,
+            Some(RepairObstacle::Disk(_)) | None => false,
+        };
         self.is_abandoned.fetch_or(waits, Ordering::Relaxed);
         waits
     }
@@ -133,10 +149,12 @@ impl PendingRepair {
                     leads: None,
                 },
             );
-            let read = |next, _| it.log.segments().read_past_damage(next);
-            let fetched = it.supplier.answer(fetch, status, &it.snapshots, read)?;
+            let read = |next, _| it.entries.supply(next);
+            let fetched = it
+                .supplier
+                .answer(fetch, (status, None), &it.snapshots, read)?;
             // A closed log has no entries, and the peer must not take that for an answer.
-            Ok(it.log.is_open().then_some(fetched))
+            Ok(it.entries.is_open().then_some(fetched))
         });
         answering
             .await
@@ -154,98 +172,108 @@ impl PendingRepair {
         run_blocking(move || work(&repair)).await
     }
 
-    /// Returns true once the files are intact, and false once no peer can supply the rest.
+    /// The damaged segments. `None` if nothing is missing. It blocks.
+    pub(super) fn find_damage(&self) -> io::Result<Option<Vec<DamagedSegment>>> {
+        let segments = self.entries.find_damage(self.snapshots.last())?;
+        Ok((!segments.is_empty() || self.snapshot.is_needed()).then_some(segments))
+    }
+
+    /// Returns true once nothing is missing, and false once no peer can supply the rest.
     pub(super) async fn run(self: &Arc<Self>, transport: &dyn Transport) -> io::Result<bool> {
         let mut attempts = Attempts::default();
         loop {
             let began = Instant::now();
-            let segments = self.blocking(|it| it.log.find_damage()).await?;
-            if segments.is_empty() && lock(&self.snapshot_hashes).is_empty() {
+            let Some(segments) = self.blocking(Self::find_damage).await? else {
                 return Ok(true);
-            }
+            };
             let reading = began.elapsed();
-            let gaps = Vec::from_iter(
-                segments
-                    .iter()
-                    .flat_map(|it| &it.gaps)
-                    .map(|it| it.indexes()),
-            );
+            let gaps = segments.iter().flat_map(|it| &it.gaps);
+            let gaps = Vec::from_iter(gaps.map(|it| it.indexes()));
             let members = lock(&self.members)
                 .iter()
                 .map(|(it, votes)| (it.token, *votes))
                 .collect();
             let mut sources = Sources::new(transport, members);
-            match self.replace_files(segments, &mut sources).await {
-                Ok(true) => attempts = Attempts::default(),
-                Ok(false) => attempts.failed(&gaps, sources.answers(self.log.vote).await),
+            let is_abandoned = attempts.keep_failing() && self.is_abandoned.load(Ordering::Relaxed);
+            let replacing = self.replace_files(segments, &gaps, &mut sources, is_abandoned);
+            let is_unconfirmed = match replacing.await {
+                Ok(Outcome::Progress) => {
+                    (attempts, *lock(&self.obstacle)) = (Attempts::default(), None);
+                    sleep(attempts.next_pause(reading)).await;
+                    continue;
+                }
+                Ok(Outcome::Unconfirmed) => true,
+                Ok(Outcome::Nothing) => false,
                 // A restart would cost gas, and meet the same full disk.
-                Err(why) if self.blocking(|it| Ok(it.log.is_open())).await? => {
+                Err(why) if self.blocking(|it| Ok(it.entries.is_open())).await? => {
                     *lock(&self.obstacle) = Some(RepairObstacle::Disk(why.to_string()));
                     sleep(attempts.next_pause(reading)).await;
                     continue;
                 }
                 Err(why) => return Err(why),
-            }
-            let is_abandoned = attempts.keep_failing() && self.is_abandoned.load(Ordering::Relaxed);
-            if (attempts.allow_purge() || is_abandoned)
-                && self.blocking(move |it| it.purge(&gaps)).await?
+            };
+            attempts.failed(&gaps, sources.answers(self.entries.vote()).await);
+            if (attempts.allow_purge() || attempts.end_start() || is_abandoned)
+                && self.purge(gaps).await?
             {
                 continue;
             }
-            if attempts.are_futile() || is_abandoned {
+            // With that snapshot, this node's entries would count, and they may be the last copy of a write.
+            let waits_for_owner = is_unconfirmed && !self.is_dispensable(&attempts);
+            if attempts.end_start() && !waits_for_owner || is_abandoned {
                 return Ok(false);
             }
-            let silent = Vec::from_iter(attempts.answers.silent.iter().copied());
-            let is_waiting = attempts.keep_failing() && !silent.is_empty();
-            *lock(&self.obstacle) = is_waiting.then_some(RepairObstacle::SilentVoters(silent));
+            let obstacle = match Vec::from_iter(attempts.answers.silent.iter().copied()) {
+                silent if !silent.is_empty() => Some(RepairObstacle::SilentVoters(silent)),
+                _ => waits_for_owner.then_some(RepairObstacle::UnconfirmedSnapshot),
+            };
+            *lock(&self.obstacle) = obstacle.filter(|_| attempts.keep_failing());
             sleep(attempts.next_pause(reading)).await;
         }
     }
 
-    /// Returns whether any file is better now.
+    /// Whether the intact voters have every committed write, and none that this node knows of is missing there.
+    fn is_dispensable(&self, Attempts { answers, .. }: &Attempts) -> bool {
+        answers.has_leader
+            || answers.meets_every_majority && answers.longest >= self.entries.committed()
+    }
+
+    /// With `is_abandoned`, another snapshot needs no confirmation.
     async fn replace_files(
         self: &Arc<Self>,
         segments: Vec<DamagedSegment>,
+        gaps: &[Range<u64>],
         sources: &mut Sources<'_>,
-    ) -> io::Result<bool> {
-        let mut has_progressed = false;
+        is_abandoned: bool,
+    ) -> io::Result<Outcome> {
+        let mut has_progressed = self.snapshot.restore(sources).await?;
         for mut segment in segments {
             for gap in &mut segment.gaps {
                 sources.fill(gap).await;
             }
             if segment.is_improved() {
-                match self.blocking(move |it| it.log.replace(&segment)).await {
+                match self.blocking(move |it| it.entries.replace(&segment)).await {
                     Ok(()) => has_progressed = true,
                     Err(why) if is_damage(&why) => {}
                     Err(why) => return Err(why),
                 }
             }
         }
-        let hashes = lock(&self.snapshot_hashes).clone();
-        for hash in hashes {
-            if sources.replace_snapshot(&self.snapshots, hash).await? {
-                self.blocking(|it| it.load_snapshot()).await?;
-                return Ok(true);
-            }
+        if has_progressed {
+            return Ok(Outcome::Progress);
         }
-        Ok(has_progressed)
-    }
-
-    /// Lets this node supply the new file, and purge up to it.
-    fn load_snapshot(&self) -> io::Result<()> {
-        let loaded = self
-            .snapshots
-            .load(|input, hash| self.schema.decode(input, hash));
-        loaded.map_err(io::Error::other)?;
-        lock(&self.snapshot_hashes).clear();
-        Ok(())
+        match self.snapshot.find_other(sources, gaps).await {
+            Some((_, false)) if !is_abandoned => Ok(Outcome::Unconfirmed),
+            Some((id, _)) if self.snapshot.take_other(sources, id).await? => {
+                self.purge(gaps.to_vec()).await.map(|_| Outcome::Progress)
+            }
+            Some(_) | None => Ok(Outcome::Nothing),
+        }
     }
 
     /// Purges the gaps that the snapshot covers. Returns whether there were any.
-    fn purge(&self, gaps: &[std::ops::Range<u64>]) -> io::Result<bool> {
-        let segments = self.log.segments();
-        let read = |index| Ok(segments.get(index)?.map(|it| (it.id, it.hash)));
-        let upto = purge_point(gaps, self.snapshots.last(), read);
-        Ok(upto.map(|it| self.log.purge(it)).transpose()?.is_some())
+    async fn purge(self: &Arc<Self>, gaps: Vec<Range<u64>>) -> io::Result<bool> {
+        self.blocking(move |it| it.entries.purge(&gaps, it.snapshots.last()))
+            .await
     }
 }

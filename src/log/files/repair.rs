@@ -1,19 +1,20 @@
-//! Opens a log directory that may be damaged, and chooses its repair. That is [in place](super::in_place) if the node
-//! still has the hashes of what it needs. Otherwise the files are set aside, and a new log gets what is readable. That
-//! log may lack acknowledged entries, so the node counts as one that lost its disk until it has caught up.
+//! Opens a log directory that may be damaged, and chooses its repair. The node first [fetches](super::in_place) what it
+//! can. If its manifest is lost or something is still missing, the files are set aside, and a new log gets what is
+//! readable. That log may lack acknowledged entries, so it is marked until the node has caught up.
 
+use super::entries::Entries;
 use super::in_place::PendingRepair;
 use super::{Checked, Content, Files};
 use crate::format::level::FeatureLevel;
 use crate::format::snapshot::SnapshotError;
-use crate::format::types::log_index;
 use crate::machines::State;
 use crate::raft::Repaired;
 use crate::snapshot::{Snapshots, is_snapshot_file};
-use crate::storage::disk::{Disk, FILE, GappedLog, Options, Owner, Salvage, is_log_file};
+use crate::storage::disk::{Disk, FILE, GappedLog, Options, Owner, Remains, Salvage, is_log_file};
 use crate::storage::folder::Folder;
-use crate::storage::quarantine;
-use crate::storage::{LogStore, OpenError, is_damage};
+use crate::storage::quarantine::{self, KeptSet};
+use crate::storage::{LogStore, OpenError, io_errors, is_damage};
+use crate::util::lock;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -58,34 +59,50 @@ impl Opener {
                 opened => return Ok(Content::Checked(Box::new(opened?), None)),
             },
         };
-        match self.begin_in_place(&reason)? {
-            Some(repair) => {
-                tracing::warn!(
-                    "the log is damaged: {reason}. The node fetches the damaged part from its peers before it votes"
-                );
-                Ok(Content::Damaged(Arc::new(repair), Box::new(self)))
+        if let Some(repair) = self.begin_in_place(&reason)? {
+            return Ok(self.await_peers(repair));
+        }
+        if may_be_outdated {
+            quarantine::withdraw_request(&*self.folder).map_err(|why| self.failed(why))?;
+            match self.check() {
+                Err(OpenError::Damaged { .. }) => {}
+                opened => return Ok(Content::Checked(Box::new(opened?), None)),
             }
-            None if may_be_outdated => {
-                quarantine::withdraw_request(&*self.folder).map_err(|why| self.failed(why))?;
-                match self.check() {
-                    Err(OpenError::Damaged { .. }) => self.set_aside(reason),
-                    opened => Ok(Content::Checked(Box::new(opened?), None)),
-                }
-            }
-            None => self.set_aside(reason),
+        }
+        let (snapshots, stored) = self.load_snapshot()?;
+        let (set, remains) = self.set_aside(&reason)?;
+        let entries = Entries::SetAside(set, remains.into());
+        let repair = self.pending(entries, (snapshots, stored), &reason)?;
+        match repair.find_damage().map_err(|why| self.failed(why))? {
+            Some(_) => Ok(self.await_peers(repair)),
+            None => self.reopen(&repair, true),
         }
     }
 
-    /// Opens the files after a repair in place has ended.
+    fn await_peers(self, repair: PendingRepair) -> Content {
+        let reason = repair.damage();
+        tracing::warn!(
+            "the log is damaged: {reason}. The node fetches the damaged part from its peers before it votes"
+        );
+        Content::Damaged(Arc::new(repair), Box::new(self))
+    }
+
+    /// Opens the files once the node has fetched what it can.
     pub(super) fn reopen(
         &self,
         repair: &PendingRepair,
         is_intact: bool,
     ) -> Result<Content, OpenError> {
-        repair.log.close();
         let reason = repair.damage().to_owned();
+        match &*repair.entries {
+            Entries::InPlace(log) => log.close(),
+            Entries::SetAside(set, remains) => return self.salvage(*set, &lock(remains), reason),
+        }
         let checked = match is_intact.then(|| self.check()) {
-            None | Some(Err(OpenError::Damaged { .. })) => return self.set_aside(reason),
+            None | Some(Err(OpenError::Damaged { .. })) => {
+                let (set, remains) = self.set_aside(&reason)?;
+                return self.salvage(set, &remains, reason);
+            }
             Some(checked) => Box::new(checked?),
         };
         tracing::info!("the log's files are intact again");
@@ -104,41 +121,46 @@ impl Opener {
         Files::check(dir, Snapshots::within(folder(), dir), store, &self.schema)
     }
 
-    /// `None` if no bytes from a peer could make the files whole.
+    /// `None` if the manifest is unusable, or if no bytes from a peer would change anything.
     fn begin_in_place(&self, reason: &str) -> Result<Option<PendingRepair>, OpenError> {
         let failed = |why| self.failed(why);
         if quarantine::has_begun(&*self.folder).map_err(failed)? {
             return Ok(None);
         }
-        let (snapshots, hashes) = match self.load_snapshot()? {
-            (_, StoredSnapshot::Damaged(hashes)) if hashes.is_empty() => return Ok(None),
-            (snapshots, StoredSnapshot::Damaged(hashes)) => (snapshots, hashes),
-            (snapshots, StoredSnapshot::Intact(_) | StoredSnapshot::Absent) => {
-                (snapshots, Vec::new())
-            }
-        };
-        let log = match GappedLog::open(
-            Arc::clone(&self.folder),
-            &self.dir,
-            &self.owner,
-            self.options,
-        ) {
+        let (snapshot, folder) = (self.load_snapshot()?, Arc::clone(&self.folder));
+        let log = match GappedLog::open(folder, &self.dir, &self.owner, self.options) {
             Err(OpenError::Damaged { .. }) => return Ok(None),
             log => log?,
         };
-        let lacks_snapshot = log.segments().first > log_index(snapshots.last().map(|(id, _)| id));
-        if hashes.is_empty() && (lacks_snapshot || log.find_damage().map_err(failed)?.is_empty()) {
+        // A vote is stored before any snapshot, so this manifest has replaced a lost one.
+        if log.vote.is_none() && snapshot.0.is_stored() {
+            return Ok(None);
+        }
+        let repair = self.pending(Entries::InPlace(Box::new(log)), snapshot, reason)?;
+        if repair.find_damage().map_err(failed)?.is_none() {
             return Ok(None);
         }
         quarantine::withdraw_request(&*self.folder).map_err(failed)?;
-        Ok(Some(PendingRepair::new(
-            self.owner.token,
-            self.schema.empty(),
-            log,
-            snapshots,
-            hashes,
-            reason,
-        )))
+        Ok(Some(repair))
+    }
+
+    fn pending(
+        &self,
+        entries: Entries,
+        (snapshots, stored): (Snapshots, StoredSnapshot),
+        reason: &str,
+    ) -> Result<PendingRepair, OpenError> {
+        let may_need_one = entries.purged() > 0 || matches!(entries, Entries::SetAside(..));
+        let marked = match stored {
+            StoredSnapshot::Damaged(hashes) => snapshots.mark_damaged(hashes),
+            StoredSnapshot::Absent if may_need_one => snapshots.mark_damaged(Vec::new()),
+            StoredSnapshot::Absent | StoredSnapshot::Intact(_) => Ok(()),
+        };
+        marked.map_err(|why| self.failed(why))?;
+        let (token, schema) = (self.owner.token, self.schema.empty());
+        Ok(PendingRepair::new(
+            token, schema, entries, snapshots, reason,
+        ))
     }
 
     fn load_snapshot(&self) -> Result<(Snapshots, StoredSnapshot), OpenError> {
@@ -173,10 +195,24 @@ impl Opener {
         Ok((snapshots, stored))
     }
 
-    fn set_aside(&self, reason: String) -> Result<Content, OpenError> {
+    /// Renames the manifest and the segments, or finishes that after a crash.
+    fn set_aside(&self, reason: &str) -> Result<(KeptSet, Remains), OpenError> {
+        let (folder, failed) = (io_errors::filtered(Arc::clone(&self.folder)), |why| {
+            self.failed(why)
+        });
+        let set = quarantine::set_log_aside(&*self.folder, reason, is_log_file).map_err(failed)?;
+        Ok((set, Remains::read(&*folder, &set.prefix()).map_err(failed)?))
+    }
+
+    /// Starts a new log with the entries that follow the snapshot.
+    fn salvage(
+        &self,
+        set: KeptSet,
+        remains: &Remains,
+        reason: String,
+    ) -> Result<Content, OpenError> {
         let (folder, failed) = (&*self.folder, |why| self.failed(why));
         let (snapshots, stored) = self.load_snapshot()?;
-        let set = quarantine::set_log_aside(folder, &reason, is_log_file).map_err(failed)?;
         let level = match stored {
             StoredSnapshot::Intact(level) => level,
             StoredSnapshot::Damaged(_) | StoredSnapshot::Absent => {
@@ -185,7 +221,8 @@ impl Opener {
             }
         };
         let salvage = Salvage {
-            prefix: set.prefix(),
+            set,
+            remains,
             base: snapshots.last(),
             level,
         };
@@ -198,8 +235,8 @@ impl Opener {
         set.finish(folder).map_err(failed)?;
         tracing::warn!(
             entries,
-            "the log was damaged: {reason}. The node has set the files aside and kept the readable entries. It votes \
-             again once it has fetched the rest from a leader"
+            "the log was damaged: {reason}. The node has set the files aside and kept the readable entries. It \
+             fetches the rest from a leader"
         );
         Ok(Content::Checked(
             Box::new(self.check()?),

@@ -27,6 +27,12 @@ pub struct Record {
 }
 
 impl Record {
+    /// The record of these bytes, if it has this index, follows this chain hash, and then has the chain hash `hash`.
+    pub(crate) fn verified((index, before): (u64, Hash), bytes: Bytes, hash: Hash) -> Option<Self> {
+        let record = Self::new(before, postcard::from_bytes(&bytes).ok()?, bytes);
+        (record.hash == hash && record.id.index == index).then_some(record)
+    }
+
     /// Creates the record that follows the chain hash `before`.
     pub fn new(before: Hash, id: LogId, bytes: Bytes) -> Self {
         let (hash, digests) = chain(before, &bytes);

@@ -1,5 +1,7 @@
 //! The messages with which a node fetches the parts of its log that are damaged. See `docs/design/repair.md`.
 
+use super::snapshot::SnapshotId;
+use super::types::LogId;
 use serde::{Deserialize, Serialize};
 use synod_wire::Hash;
 
@@ -18,6 +20,14 @@ pub enum Fetch {
         offset: u64,
         len: u64,
     },
+    /// As `Snapshot`, also from a file that the peer knows to be damaged. Release 0.5.0 rejects this and the next
+    /// request as malformed.
+    AnyCopy {
+        hash: Hash,
+        offset: u64,
+        len: u64,
+    },
+    Inventory,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -31,6 +41,20 @@ pub enum Fetched {
     },
     /// The peer has no readable copy.
     Missing,
+    /// The bytes that `AnyCopy` asks for. Any of them may be wrong.
+    Copy(Vec<u8>),
+    Inventory(Inventory),
+}
+
+/// What a peer could supply instead of the snapshot or the entries that a node has lost.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct Inventory {
+    /// The snapshot on its disk.
+    pub newest: Option<SnapshotId>,
+    /// The recent snapshots that it has computed or installed.
+    pub known: Vec<SnapshotId>,
+    /// Its last entry. `None` while its log awaits a repair.
+    pub last: Option<LogId>,
 }
 
 /// What a peer says about its own log.

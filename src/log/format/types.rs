@@ -97,3 +97,14 @@ pub enum Payload {
     /// A change of Raft's configuration.
     Membership(Membership),
 }
+
+impl Vote {
+    /// A vote that only records a Raft term. No token has the id 0, so it helps no candidate.
+    pub(crate) fn for_nobody(term: u64) -> Self {
+        Self {
+            term,
+            voted_for: 0,
+            committed: false,
+        }
+    }
+}

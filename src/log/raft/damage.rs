@@ -6,16 +6,18 @@
 use super::repair::Supplier;
 use super::{Inner, Log};
 use crate::fencing::Mute;
+use crate::format::level::FeatureLevel;
+use crate::format::types::log_index;
 use crate::runtime::{run_blocking, spawn, spawn_blocking};
 use crate::storage::disk::is_log_file;
-use crate::storage::quarantine::{self, KeptSet};
+use crate::storage::quarantine::{self, Doubt, KeptSet};
 use crate::util::lock;
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
-use synod_wire::Token;
+use synod_wire::{LogPosition, Token};
 use tokio::time::{Instant, sleep};
 
 /// The pause after a snapshot from memory has failed.
@@ -42,6 +44,8 @@ pub(super) struct Repair {
     saved_at: Mutex<Option<Instant>>,
     /// The damage that has made this node a lost disk at its start.
     found_at_start: OnceLock<String>,
+    /// Why the log may have lacked acknowledged entries at its start.
+    doubt: OnceLock<Doubt>,
     is_requested: AtomicBool,
     has_saved_state: AtomicBool,
     /// The last result of [`Log::repair_lacks_bytes`], and its time.
@@ -61,8 +65,28 @@ impl Log {
         self.0.repair.found_at_start.get().map(String::as_str)
     }
 
+    /// `None` unless damage had made this log a stale one at its start, and the feature level lets it vote as such. It
+    /// then returns the last entry that the node knew to be committed.
+    #[doc(hidden)]
+    pub fn stale_by_damage(&self) -> Option<LogPosition> {
+        let may_vote = self.0.out.store.level_at_start() >= FeatureLevel::V6;
+        match self.0.repair.doubt.get().filter(|_| may_vote)? {
+            Doubt::Restored => None,
+            Doubt::Damaged(committed) => Some(LogPosition {
+                raft_term: committed.map_or(0, |it| it.term),
+                index: log_index(*committed),
+            }),
+        }
+    }
+
+    pub(crate) fn set_doubt(&self, doubt: Doubt) {
+        self.0.repair.doubt.get_or_init(|| doubt);
+    }
+
+    /// Whether damage may have cost this log entries, and the node has not caught up since.
     pub(super) fn is_refilling(&self) -> bool {
-        self.repaired_damage().is_some() && self.0.out.fence.read(|it| it.mute != Mute::Unmuted)
+        matches!(self.0.repair.doubt.get(), Some(Doubt::Damaged(_)))
+            && self.0.out.fence.read(|it| it.mute != Mute::Unmuted)
     }
 
     /// The last damage that was repaired in place, and the time since then.

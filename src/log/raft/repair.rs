@@ -58,8 +58,9 @@ async fn repeat(weak: &Weak<Inner>) -> Option<()> {
 impl Log {
     pub(super) async fn serve_fetch(&self, fetch: Fetch) -> Result<Fetched, Refusal> {
         let (log, raft) = (Arc::clone(&self.0), self.status());
+        let last = log.out.store.last();
         let status = SourceStatus {
-            is_intact: self.damage().is_none() && !self.is_refilling(),
+            is_intact: self.damage().is_none() && !self.is_refilling() && last.is_some(),
             leads: (raft.role == Role::Leader).then_some(raft.raft_term),
         };
         let turn = Arc::clone(&log.repair.supplier.turn).acquire_owned().await;
@@ -68,7 +69,7 @@ impl Log {
             let read = |next, len| out.store.supply(next, len);
             log.repair
                 .supplier
-                .answer(fetch, status, &out.snapshots, read)
+                .answer(fetch, (status, last), &out.snapshots, read)
         });
         answering.await.map_err(refuse_stopped)
     }
@@ -188,7 +189,10 @@ impl Inner {
             }
         }
         if let Some(hash) = snapshot {
-            remaining.has_snapshot = !sources.replace_snapshot(&self.out.snapshots, hash).await?;
+            let snapshots = Arc::clone(&self.out.snapshots);
+            let replace = move |copy| snapshots.replace_damaged(copy).map(|()| true);
+            let fetching = sources.fetch_snapshot(&self.out.snapshots, hash, replace);
+            remaining.has_snapshot = !fetching.await?;
         }
         Ok(())
     }

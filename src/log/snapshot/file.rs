@@ -1,5 +1,6 @@
 //! A snapshot on disk: its SHA-256, then its bytes. A file is open for reading, being written, or being received.
 
+use super::checksums::{Checksum, Checksummer};
 use crate::format::snapshot::{SnapshotHeader, SnapshotId};
 use crate::storage::folder::Page;
 use crate::util::to_usize;
@@ -9,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, TryRecvError};
 use synod_wire::Hash;
 
-const HASH_LEN: u64 = 32;
+pub(super) const HASH_LEN: u64 = 32;
 /// A file is synced at every multiple of this, so that the log's own syncs never wait behind a large flush.
 pub(crate) const SYNC_BYTES: u64 = 2 << 20;
 /// A replaced file of this size is freed gradually.
@@ -19,6 +20,8 @@ const LARGE_BYTES: u64 = 32 << 20;
 pub(crate) struct SnapshotFile {
     pub id: SnapshotId,
     pub header: SnapshotHeader,
+    /// Empty unless this process has written the file.
+    pub(super) checksums: Vec<Checksum>,
     page: Arc<dyn Page>,
     is_replaced: AtomicBool,
 }
@@ -29,6 +32,7 @@ impl SnapshotFile {
         Self {
             id,
             header,
+            checksums: Vec::new(),
             page,
             is_replaced,
         }
@@ -91,7 +95,9 @@ impl Reader {
 impl Read for Reader {
     fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
         let len = bytes.len().min(to_usize(self.len - self.at));
-        self.page.get(HASH_LEN + self.at, &mut bytes[..len])?;
+        if len > 0 {
+            self.page.get(HASH_LEN + self.at, &mut bytes[..len])?;
+        }
         self.at += len as u64;
         Ok(len)
     }
@@ -101,16 +107,34 @@ impl Read for Reader {
 struct Appender {
     page: Arc<dyn Page>,
     len: u64,
+    checksummer: Checksummer,
 }
 
 impl Appender {
     fn empty(page: Box<dyn Page>) -> io::Result<Self> {
         page.clear()?;
-        let page = page.into();
-        Ok(Self { page, len: 0 })
+        Self::after(page.into(), 0)
+    }
+
+    /// Continues after the first `len` bytes.
+    fn after(page: Arc<dyn Page>, len: u64) -> io::Result<Self> {
+        Ok(Self {
+            checksummer: Checksummer::after(Reader::new(&page, len))?,
+            page,
+            len,
+        })
+    }
+
+    /// Makes the complete file durable.
+    fn finish(self, id: SnapshotId, header: SnapshotHeader) -> io::Result<SnapshotFile> {
+        self.page.sync()?;
+        let mut file = SnapshotFile::new(self.page, id, header);
+        file.checksums = self.checksummer.finish();
+        Ok(file)
     }
 
     fn append(&mut self, mut bytes: &[u8]) -> io::Result<()> {
+        self.checksummer.write_all(bytes)?;
         while !bytes.is_empty() {
             let room = to_usize(SYNC_BYTES - self.len % SYNC_BYTES);
             let (part, rest) = bytes.split_at(room.min(bytes.len()));
@@ -136,10 +160,9 @@ impl Draft {
     }
 
     pub(super) fn finish(self, id: SnapshotId, header: SnapshotHeader) -> io::Result<SnapshotFile> {
-        let page = self.0?.page;
-        page.put(0, &id.hash.0)?;
-        page.sync()?;
-        Ok(SnapshotFile::new(page, id, header))
+        let file = self.0?;
+        file.page.put(0, &id.hash.0)?;
+        file.finish(id, header)
     }
 }
 
@@ -183,8 +206,9 @@ impl Partial {
         match read_prefix(&*page) {
             Ok((hash, len)) if hash == id.hash && len <= id.len => {
                 let len = len.saturating_sub(1) / SYNC_BYTES * SYNC_BYTES;
-                let page = page.into();
-                Ok(Self::new(id, Appender { page, len }))
+                let page: Arc<dyn Page> = page.into();
+                let kept = Appender::after(Arc::clone(&page), len);
+                Ok(Self::new(id, kept.or_else(|_| Appender::after(page, 0))?))
             }
             Ok(_) | Err(_) => Self::empty(page, id),
         }
@@ -220,8 +244,7 @@ impl Partial {
 
     /// Makes the complete file durable. `header` must have been decoded from it.
     pub(crate) fn finish(self, header: SnapshotHeader) -> io::Result<SnapshotFile> {
-        self.file.page.sync()?;
-        Ok(SnapshotFile::new(self.file.page, self.id, header))
+        self.file.finish(self.id, header)
     }
 }
 

@@ -6,6 +6,7 @@ mod log_dir;
 mod marker;
 mod meta;
 mod migration;
+mod remains;
 mod salvage;
 mod scrub;
 mod segment;
@@ -37,8 +38,9 @@ use writer::{Thread, Writer};
 
 pub(crate) use kept::KeptEntries;
 pub(crate) use log_dir::is_log_file;
+pub(crate) use remains::Remains;
 pub(crate) use salvage::Salvage;
-pub(crate) use segment::{DamagedSegment, Gap, purge_point};
+pub(crate) use segment::{DamagedSegment, Gap, Span, purge_point};
 pub(crate) use segment_log::{GappedLog, Replacement};
 #[cfg(test)]
 pub(crate) use table::fixture::rewrite_as_table;
@@ -123,6 +125,8 @@ pub struct Recovered {
     pub purged: Option<(LogId, Hash)>,
     /// The last entry and its chain hash, even if it has been purged.
     pub newest: Option<(LogId, Hash)>,
+    /// The highest feature level of the snapshot and the entries.
+    pub level: FeatureLevel,
 }
 
 /// A handle to the log's files, which the writer thread owns.
@@ -167,6 +171,7 @@ impl Disk {
             committed: log.meta.committed,
             purged: log.meta.purged,
             newest: log.newest,
+            level: log.meta.levels.level(),
         };
         let (orders, queue) = sync_channel(QUEUE_LEN_MAX);
         let committed = Arc::new(Mutex::new(found.committed));

@@ -4,17 +4,21 @@
 //! One marker file holds the reason, and its name says how far the repair has come. A start continues from there.
 
 use super::folder::Folder;
+use crate::format::extend;
+use crate::format::types::LogId;
 use std::collections::BTreeSet;
 use std::io::{self, Read as _};
 use synod_wire::Term;
 
-/// A file in a log directory that was restored or repaired. While it exists, the node must not vote without its owner's
-/// approval. The file is empty after a repair, and has a line of text after a restore.
+/// A file in a log directory that was restored or repaired. While it exists, the node may lack
+/// acknowledged entries. The file is empty after a repair, and has a line of text after a restore.
 pub const RESTORED_MARKER: &str = "restored";
 
 pub(crate) const KEPT_PREFIX: &str = "damaged.";
 /// A set with a file of this name is older than a recovery.
 const LAST_COPY: &str = "keep";
+/// The last entry that the set's files show to be committed, in postcard.
+const COMMITTED: &str = "committed";
 /// With a term after it, the name of an empty file. The sets from before that recovery have their [`LAST_COPY`].
 const RECOVERED_PREFIX: &str = "recovered.";
 const MARKER_PREFIX: &str = "repair.";
@@ -38,6 +42,14 @@ impl KeptSet {
     /// While the marker has this name, all files of the log belong to an unfinished copy.
     fn copying(self) -> String {
         format!("{MARKER_PREFIX}copying.{}", self.0)
+    }
+
+    pub(crate) fn store_committed(self, folder: &dyn Folder, id: Option<LogId>) -> io::Result<()> {
+        let file = folder.open(&(self.prefix() + COMMITTED))?;
+        file.clear()?;
+        file.put(0, &extend(Vec::new(), &id))?;
+        file.sync()?;
+        folder.sync()
     }
 
     /// The copy is durable. After an error it must not be used, because the next start may make it again.
@@ -84,6 +96,37 @@ pub(crate) fn mark_as_lost(folder: &dyn Folder) -> io::Result<()> {
 
 pub(crate) fn is_lost(folder: &dyn Folder) -> io::Result<bool> {
     Ok(folder.names()?.iter().any(|it| it == RESTORED_MARKER))
+}
+
+/// Why a log may lack acknowledged entries.
+#[derive(Clone, Copy)]
+pub(crate) enum Doubt {
+    /// It is from a backup.
+    Restored,
+    /// It was damaged, and this is the last entry that it knew to be committed. The log may no longer have that.
+    Damaged(Option<LogId>),
+}
+
+/// `None` unless the directory has a [`RESTORED_MARKER`].
+pub(crate) fn doubt(folder: &dyn Folder) -> io::Result<Option<Doubt>> {
+    let read = |name: &str| {
+        let (file, mut bytes) = (folder.read(name, 0)?, Vec::new());
+        let read = file.map(|it| it.take(REASON_LEN_MAX).read_to_end(&mut bytes));
+        io::Result::Ok(read.transpose()?.map(|_| bytes))
+    };
+    match read(RESTORED_MARKER)? {
+        None => return Ok(None),
+        Some(text) if !text.is_empty() => return Ok(Some(Doubt::Restored)),
+        Some(_) => {}
+    }
+    let mut committed = None;
+    for set in all_sets(folder)? {
+        if read(&(set.prefix() + LAST_COPY))?.is_none() {
+            let bytes = read(&(set.prefix() + COMMITTED))?.unwrap_or_default();
+            committed = committed.max(postcard::from_bytes(&bytes).unwrap_or(None));
+        }
+    }
+    Ok(Some(Doubt::Damaged(committed)))
 }
 
 /// Whether an earlier start was interrupted while it set the files aside.

@@ -22,6 +22,8 @@ pub(crate) struct Attempts {
     /// Since when every voter, or an intact leader, has answered.
     refused_since: Option<Instant>,
     majority_since: Option<Instant>,
+    /// Since when every majority has had an intact voter that has answered.
+    overlap_since: Option<Instant>,
 }
 
 impl Attempts {
@@ -41,6 +43,7 @@ impl Attempts {
             answers.silent.is_empty() || answers.has_leader,
         );
         self.majority_since = since(self.majority_since, answers.is_majority);
+        self.overlap_since = since(self.overlap_since, answers.meets_every_majority);
         self.answers = answers;
     }
 
@@ -58,6 +61,11 @@ impl Attempts {
     pub(crate) fn are_futile(&self) -> bool {
         has_lasted(self.refused_since, SETTLE)
             || self.answers.has_older_release && has_lasted(self.majority_since, MINORITY_WAIT)
+    }
+
+    /// Whether a start stops waiting. It also does so beside silent voters, if the intact ones have every committed write.
+    pub(crate) fn end_start(&self) -> bool {
+        self.are_futile() || has_lasted(self.overlap_since, SETTLE)
     }
 
     /// Whether a purge should have removed the covered gaps by now.

@@ -1,26 +1,19 @@
 //! One attempt to fetch damaged entries and snapshots from the other members. It needs no leader and no running Raft.
 
+mod snapshots;
+
 use crate::format::audit::{Audit, Finding};
-use crate::format::repair::{Fetch, Fetched, SourceStatus};
-use crate::format::rpc::{Request, Response, Rpc, decode, encode};
-use crate::format::snapshot::SnapshotId;
-use crate::format::stream::Decoder;
-use crate::format::types::Vote;
+use crate::format::repair::{Fetch, Fetched, Inventory, SourceStatus};
+use crate::format::rpc::{REQUEST_LEN_MAX, Request, Response, Rpc, decode, encode};
+use crate::format::types::{LogId, Vote};
 use crate::raft::Transport;
-use crate::raft::pacing::Pacer;
 use crate::raft::peers::TIMEOUT_MAX;
-use crate::runtime::run_blocking;
-use crate::snapshot::Snapshots;
-use crate::snapshot::file::Partial;
 use crate::storage::disk::Gap;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use std::collections::{BTreeMap, BTreeSet};
-use std::io;
-use std::sync::Arc;
 use std::time::Duration;
-use synod_wire::{Hash, Term, Token};
-use tokio::time::Instant;
+use synod_wire::{Term, Token};
 
 /// One request asks for at most so many bytes of entries, so that heartbeats wait only briefly behind them.
 const ENTRIES_LEN: u64 = 64 << 10;
@@ -38,16 +31,20 @@ pub(crate) struct Answers {
     pub has_leader: bool,
     /// Together with this node they are a majority of the voters.
     pub is_majority: bool,
+    /// Every majority of the voters has an intact one, so they hold every committed write between them.
+    pub meets_every_majority: bool,
+    /// The last entry of the longest intact log, if the attempt has asked for that.
+    pub longest: Option<LogId>,
     /// One runs a release that supplies nothing.
     pub has_older_release: bool,
 }
 
-#[derive(Clone, Copy)]
 struct Source {
     token: Token,
     status: SourceStatus,
     is_older: bool,
     has_failed: bool,
+    inventory: Option<Inventory>,
 }
 
 pub(crate) struct Sources<'a> {
@@ -86,10 +83,12 @@ impl<'a> Sources<'a> {
 
     async fn fetch(&mut self, at: usize, fetch: Fetch, len: u64) -> Option<Fetched> {
         let source = Some(&mut self.answered[at]).filter(|it| !it.is_older && !it.has_failed)?;
+        let len = len.min(REQUEST_LEN_MAX as u64);
         let deadline = TIMEOUT_MAX + Duration::from_millis(len / BYTES_PER_MS_MIN);
         match call(self.transport, source.token, Audit::Fetch(fetch), deadline).await {
             Some(Some(Finding::Fetched(fetched))) => Some(fetched),
-            Some(_) | None => {
+            Some(None) => None,
+            Some(Some(_)) | None => {
                 source.has_failed = true;
                 None
             }
@@ -136,87 +135,16 @@ impl<'a> Sources<'a> {
         gap.next() != began
     }
 
-    /// Replaces the snapshot file by a peer's that has this hash. Returns whether a peer had it.
-    pub(crate) async fn replace_snapshot(
-        &mut self,
-        snapshots: &Arc<Snapshots>,
-        hash: Hash,
-    ) -> io::Result<bool> {
-        let (mut at, mut outcome) = (0, Ok(false));
-        while !matches!(outcome, Ok(true)) && self.has(at).await {
-            let (received, snapshots) = (
-                self.download(at, snapshots, hash).await,
-                Arc::clone(snapshots),
-            );
-            let replacing = run_blocking(move || {
-                let replaced = received
-                    .and_then(|it| it.map(|copy| snapshots.replace_damaged(copy)).transpose());
-                snapshots.remove_copy();
-                Ok(replaced?.is_some())
-            });
-            // The error may be due to a length that this source has made up.
-            match replacing.await {
-                Ok(false) => {}
-                other => outcome = other,
-            }
-            at += 1;
-        }
-        outcome
-    }
-
-    async fn download(
-        &mut self,
-        at: usize,
-        snapshots: &Arc<Snapshots>,
-        hash: Hash,
-    ) -> io::Result<Option<Partial>> {
-        let (mut copy, mut pacer) = (None::<Partial>, Pacer::default());
-        let copy = loop {
-            let (sent, offset) = (Instant::now(), copy.as_ref().map_or(0, Partial::offset));
-            let len = pacer.chunk_len(sent) as u64;
-            let Some(Fetched::Snapshot { total_len, bytes }) = self
-                .fetch(at, Fetch::Snapshot { hash, offset, len }, len)
-                .await
-            else {
-                return Ok(None);
-            };
-            // A start does not know the index, and the hash covers it.
-            let id = copy.as_ref().map_or(
-                SnapshotId {
-                    index: 0,
-                    len: total_len,
-                    hash,
-                },
-                |it| it.id,
-            );
-            if bytes.len() as u64 != len.min(id.len - offset) {
-                return Ok(None);
-            }
-            pacer.delivered(bytes.len(), sent, Instant::now());
-            let snapshots = Arc::clone(snapshots);
-            let writing = run_blocking(move || {
-                let mut copy = copy.map_or_else(|| snapshots.begin_copy(id), Ok)?;
-                copy.append(&bytes).map(|()| copy)
-            });
-            match writing.await? {
-                complete if complete.offset() == id.len => break complete,
-                partial => copy = Some(partial),
-            }
-        };
-        let mut reader = copy.reader();
-        let matches =
-            run_blocking(move || Ok(Decoder::new(&mut reader).finish()?.hash == hash)).await?;
-        self.answered[at].status.is_intact &= matches;
-        Ok(matches.then_some(copy))
-    }
-
     /// Ends the attempt. `vote` is this node's.
     pub(crate) async fn answers(mut self, vote: Option<Vote>) -> Answers {
         self.has(usize::MAX).await;
         self.answered.retain(|it| !it.has_failed);
         let silent = &self.voters - &self.answered.iter().map(|it| it.token).collect();
         let intact = || self.answered.iter().filter(|it| it.status.is_intact);
+        let intact_voters = intact().filter(|it| self.voters.contains(&it.token));
         Answers {
+            meets_every_majority: 2 * intact_voters.count() > self.voters.len(),
+            longest: intact().filter_map(|it| it.inventory.as_ref()?.last).max(),
             intact: intact().map(|it| it.token).collect(),
             has_leader: intact().any(|it| it.status.leads >= Some(vote.map_or(0, |it| it.term))),
             is_majority: 2 * silent.len() <= self.voters.len(),
@@ -247,6 +175,7 @@ async fn ask_status(transport: &dyn Transport, token: Token) -> Option<Source> {
         status,
         is_older,
         has_failed: false,
+        inventory: None,
     })
 }
 

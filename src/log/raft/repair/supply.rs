@@ -1,7 +1,8 @@
 //! Answers a peer that repairs its log. The peer checks everything against its own hashes.
 
 use crate::format::record::Record;
-use crate::format::repair::{Fetch, Fetched, SourceStatus};
+use crate::format::repair::{Fetch, Fetched, Inventory, SourceStatus};
+use crate::format::types::LogId;
 use crate::snapshot::Snapshots;
 use crate::storage::disk::KeptEntries;
 use crate::storage::is_damage;
@@ -29,11 +30,12 @@ impl Default for Supplier {
 }
 
 impl Supplier {
-    /// `read` returns the log's records from an index and previous hash on, and may stop after so many bytes.
+    /// `last` is the log's last entry. `read` returns its records from an index and previous hash on, and may stop after
+    /// so many bytes.
     pub(crate) fn answer(
         &self,
         fetch: Fetch,
-        status: SourceStatus,
+        (status, last): (SourceStatus, Option<LogId>),
         snapshots: &Snapshots,
         read: impl FnOnce((u64, Hash), usize) -> io::Result<Vec<Record>>,
     ) -> io::Result<Fetched> {
@@ -52,17 +54,39 @@ impl Supplier {
                 })
             }
             Fetch::Snapshot { hash, offset, len } => {
-                let Some(file) = snapshots.with_hash(hash).filter(|it| offset < it.id.len) else {
-                    return Ok(Fetched::Missing);
-                };
-                match file.chunk(offset, to_usize(len.min(LEN_MAX))) {
-                    Err(why) if is_damage(&why) => Ok(Fetched::Missing),
-                    bytes => Ok(Fetched::Snapshot {
-                        total_len: file.id.len,
-                        bytes: bytes?,
-                    }),
-                }
+                let part = read_snapshot(snapshots, hash, offset, len.min(LEN_MAX))?;
+                let found = |(total_len, bytes)| Fetched::Snapshot { total_len, bytes };
+                Ok(part.map_or(Fetched::Missing, found))
             }
+            Fetch::AnyCopy { hash, offset, len } => {
+                let len = len.min(LEN_MAX);
+                let bytes = match snapshots.damaged().filter(|it| it.hashes().contains(&hash)) {
+                    Some(damaged) => Some(damaged.read(offset, len)?),
+                    None => read_snapshot(snapshots, hash, offset, len)?.map(|(_, bytes)| bytes),
+                };
+                Ok(bytes.map_or(Fetched::Missing, Fetched::Copy))
+            }
+            Fetch::Inventory => Ok(Fetched::Inventory(Inventory {
+                newest: snapshots.newest().map(|it| it.id),
+                known: snapshots.known(),
+                last,
+            })),
         }
+    }
+}
+
+/// The length of the snapshot with this hash, and a part of it. `None` if this node has no readable copy.
+fn read_snapshot(
+    snapshots: &Snapshots,
+    hash: Hash,
+    offset: u64,
+    len: u64,
+) -> io::Result<Option<(u64, Vec<u8>)>> {
+    let Some(file) = snapshots.with_hash(hash).filter(|it| offset < it.id.len) else {
+        return Ok(None);
+    };
+    match file.chunk(offset, to_usize(len)) {
+        Err(why) if is_damage(&why) => Ok(None),
+        bytes => Ok(Some((file.id.len, bytes?))),
     }
 }

@@ -21,9 +21,11 @@ use tokio::sync::mpsc;
 const STATUS_INTERVAL: Duration = Duration::from_millis(500);
 const REPAIRING: &str = "this node is fetching a damaged part of its log from its peers";
 const SILENT_REMEDY: &str = "Start those voters. If they are lost for good, run synod recover on this node. It then \
-    gives up the entries from the damage on.";
-const ABANDONED: &str = "this node stops waiting for a copy of its damaged log, and sets the files aside. If its status \
-    then asks for a recovery, run synod recover again";
+    takes a snapshot that they have not confirmed, or gives up the entries from the damage on.";
+const UNCONFIRMED_REMEDY: &str =
+    "Run synod recover on this node. It then trusts that snapshot, and keeps its entries.";
+const ABANDONED: &str = "this node stops waiting for the other voters. It takes a peer's snapshot if one fits, and sets \
+    its files aside otherwise. If its status then asks for a recovery, run synod recover again";
 
 impl Member<'_> {
     /// Returns only if this incarnation ends.
@@ -107,6 +109,10 @@ impl Member<'_> {
                     SILENT_REMEDY,
                 )
             }
+            Some(RepairObstacle::UnconfirmedSnapshot) => (
+                "only a snapshot that too few voters can confirm".to_owned(),
+                UNCONFIRMED_REMEDY,
+            ),
             Some(RepairObstacle::Disk(why)) => (
                 format!("a disk that cannot store it: {why}"),
                 FULL_DISK_REMEDY,

@@ -24,6 +24,31 @@ pub(crate) struct Gap {
 }
 
 impl Gap {
+    /// A gap whose place in a file is unknown. Each end is an index and the chain hash before it.
+    pub(crate) fn between(
+        ends: [(u64, Hash); 2],
+        bytes_max: u64,
+        stored: Vec<(Bytes, Hash)>,
+    ) -> Self {
+        let at = |(index, before), offset| Position {
+            index,
+            offset,
+            before,
+        };
+        Self {
+            start: at(ends[0], 0),
+            end: at(ends[1], bytes_max),
+            stored,
+            records: Vec::new(),
+            filled_bytes: 0,
+        }
+    }
+
+    /// The entries of a gap that is filled.
+    pub(crate) fn verified_records(&self) -> &[Record] {
+        if self.is_filled() { &self.records } else { &[] }
+    }
+
     pub(crate) fn indexes(&self) -> Range<u64> {
         self.start.index..self.end.index
     }

@@ -1,6 +1,7 @@
 //! Replaces damaged files of a log that is in segments. One transaction or one rename makes each new file count.
 
 use super::{SegmentLog, Stored, listed_rows};
+use crate::format::level::FeatureLevel;
 use crate::format::types::{LogId, Vote};
 use crate::storage::damage::{self, OpenError, is_damage};
 use crate::storage::disk::log_dir::LogDir;
@@ -77,6 +78,7 @@ impl SegmentLog {
 pub(crate) struct GappedLog {
     dir: Arc<LogDir>,
     pub vote: Option<Vote>,
+    pub committed: Option<LogId>,
     published: Arc<Mutex<Segments>>,
     /// `None` once it is closed, or a write has failed. Its `newest` is unknown, so it must not append.
     log: Mutex<Option<SegmentLog>>,
@@ -106,6 +108,7 @@ impl GappedLog {
         Ok(Self {
             dir,
             vote: log.meta.vote,
+            committed: log.meta.committed,
             published: Arc::clone(&log.published),
             log: Mutex::new(Some(log)),
         })
@@ -133,6 +136,31 @@ impl GappedLog {
             }
             Some(_) | None => Ok(()),
         }
+    }
+
+    /// Whether the entries continue from a snapshot that ends with `last`, or that snapshot replaces them all.
+    pub(crate) fn continues(&self, (last, hash): (LogId, Hash)) -> io::Result<bool> {
+        let (segments, next) = (self.segments(), last.index + 1);
+        if next <= segments.first {
+            return self.with_log(|log| Ok(log.meta.purged == Some((last, hash))));
+        }
+        match segments.get(last.index) {
+            Ok(Some(held)) => Ok((held.id, held.hash) == (last, hash)),
+            Err(why) if !is_damage(&why) => Err(why),
+            Ok(None) | Err(_) => Ok(next >= segments.end_index()
+                || !segments.read_past_damage((next, hash))?.is_empty()),
+        }
+    }
+
+    /// Records the term and the level of a peer's snapshot, before that is stored.
+    pub(crate) fn prepare_for(&self, last: LogId, level: FeatureLevel) -> io::Result<()> {
+        self.with_log(|log| {
+            if log.meta.vote.is_none_or(|it| it.term < last.term) {
+                log.meta.vote = Some(Vote::for_nobody(last.term));
+            }
+            log.meta.levels.raise_floor(level);
+            log.store_manifest()
+        })
     }
 
     /// An intact snapshot must cover the entry.

@@ -64,12 +64,17 @@ impl Transport for Links {
         );
         let read = |next, len| source.store.supply(next, len);
         let mut fetched = Supplier::default()
-            .answer(fetch, status, &source.snapshots, read)
+            .answer(
+                fetch,
+                (status, source.store.last()),
+                &source.snapshots,
+                read,
+            )
             .unwrap();
         let last = match &mut fetched {
             Fetched::Entries(entries) => entries[0].last_mut(),
-            Fetched::Snapshot { bytes, .. } => bytes.last_mut(),
-            Fetched::Status(_) | Fetched::Missing => None,
+            Fetched::Snapshot { bytes, .. } | Fetched::Copy(bytes) => bytes.last_mut(),
+            Fetched::Status(_) | Fetched::Inventory(_) | Fetched::Missing => None,
         };
         last.into_iter()
             .for_each(|byte| *byte ^= u8::from(source.lies));

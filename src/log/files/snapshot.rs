@@ -1,0 +1,158 @@
+//! Gets a start a snapshot from which its entries continue: its own again, or one that the other voters confirm.
+
+use super::entries::Entries;
+use crate::format::snapshot::{SnapshotError, SnapshotId};
+use crate::format::types::log_index;
+use crate::machines::State;
+use crate::raft::repair::Sources;
+use crate::runtime::run_blocking;
+use crate::snapshot::file::Partial;
+use crate::snapshot::{Snapshots, is_snapshot_file};
+use crate::storage::quarantine;
+use crate::util::lock;
+use std::io;
+use std::ops::Range;
+use std::sync::{Arc, Mutex};
+use synod_wire::Hash;
+
+/// The number of unusable snapshots that are remembered, so that they are not fetched again.
+const REFUSED_MAX: usize = 16;
+
+pub(super) struct SnapshotRepair {
+    snapshots: Arc<Snapshots>,
+    entries: Arc<Entries>,
+    schema: State,
+    refused: Mutex<Vec<Hash>>,
+}
+
+/// Who vouches for a copy.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Origin {
+    Own,
+    Peers,
+}
+
+impl SnapshotRepair {
+    pub(super) fn new(snapshots: Arc<Snapshots>, entries: Arc<Entries>, schema: State) -> Self {
+        Self {
+            snapshots,
+            entries,
+            schema,
+            refused: Mutex::default(),
+        }
+    }
+
+    /// The number of entries that the intact snapshot covers.
+    fn covered(&self) -> u64 {
+        log_index(self.snapshots.last().map(|(id, _)| id))
+    }
+
+    /// Whether the snapshot is damaged, or ends before the log begins.
+    pub(super) fn is_needed(&self) -> bool {
+        self.snapshots.damaged().is_some() || self.covered() < self.entries.purged()
+    }
+
+    /// Returns whether this node has its own snapshot again.
+    pub(super) async fn restore(self: &Arc<Self>, sources: &mut Sources<'_>) -> io::Result<bool> {
+        let Some(damaged) = self.snapshots.damaged() else {
+            return Ok(false);
+        };
+        let (repair, own) = (Arc::clone(self), Arc::clone(&damaged));
+        let adopt = move |copy| repair.adopt(copy, Origin::Own);
+        for hash in damaged.hashes().into_iter().filter(|it| self.may_fit(it)) {
+            let fetching = sources.fetch_snapshot(&self.snapshots, hash, adopt.clone());
+            if fetching.await? {
+                return Ok(true);
+            }
+        }
+        let ids = run_blocking(move || own.ids()).await?;
+        for id in ids.into_iter().filter(|it| self.may_fit(&it.hash)) {
+            let rebuilding =
+                sources.rebuild_snapshot(&self.snapshots, (&damaged, id), adopt.clone());
+            if rebuilding.await? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// A peer's snapshot that could make up for the damaged one and for these gaps, and whether it is confirmed.
+    pub(super) async fn find_other(
+        &self,
+        sources: &mut Sources<'_>,
+        gaps: &[Range<u64>],
+    ) -> Option<(SnapshotId, bool)> {
+        let gap_end = gaps.last().map_or(0, |it| it.end);
+        if !self.is_needed() && gap_end <= self.covered() {
+            return None;
+        }
+        // The last entry of a gap may be intact, and lack only the chain hash before it.
+        let needed = (self.entries.purged().max(self.covered() + 1)).max(gap_end.saturating_sub(1));
+        let fits = |it: &SnapshotId| it.index >= needed && self.may_fit(&it.hash);
+        sources.find_snapshot(fits).await
+    }
+
+    /// Returns whether this snapshot of a peer has replaced the node's own.
+    pub(super) async fn take_other(
+        self: &Arc<Self>,
+        sources: &mut Sources<'_>,
+        id: SnapshotId,
+    ) -> io::Result<bool> {
+        let repair = Arc::clone(self);
+        let adopt = move |mut copy: Partial| {
+            copy.id.index = id.index;
+            repair.adopt(copy, Origin::Peers)
+        };
+        sources
+            .fetch_snapshot(&self.snapshots, id.hash, adopt)
+            .await
+    }
+
+    fn may_fit(&self, hash: &Hash) -> bool {
+        !lock(&self.refused).contains(hash)
+    }
+
+    /// Stores a copy that has the expected hash, unless the log cannot continue from it. It blocks.
+    fn adopt(&self, copy: Partial, origin: Origin) -> io::Result<bool> {
+        let hash = copy.id.hash;
+        let is_adopted = self.store(copy, origin)?;
+        if !is_adopted {
+            let mut refused = lock(&self.refused);
+            refused.insert(0, hash);
+            refused.truncate(REFUSED_MAX);
+        }
+        Ok(is_adopted)
+    }
+
+    fn store(&self, mut copy: Partial, origin: Origin) -> io::Result<bool> {
+        let decoded = match self.schema.decode(&mut copy.reader(), copy.id.hash) {
+            Ok(decoded) => decoded,
+            Err(SnapshotError::Io(why)) => return Err(why),
+            Err(_) => return Ok(false),
+        };
+        let (id, header) = (decoded.id, decoded.header.clone());
+        let Some(last) = header.last.filter(|_| id.index >= self.entries.purged()) else {
+            return Ok(false);
+        };
+        if origin == Origin::Peers {
+            if id != copy.id || decoded.check().is_err() {
+                return Ok(false);
+            }
+            match &*self.entries {
+                Entries::InPlace(log) if !log.continues((last, header.chain))? => return Ok(false),
+                Entries::InPlace(log) => log.prepare_for(last, decoded.state.log.level)?,
+                // Nothing shows that the damaged snapshot is the older one.
+                Entries::SetAside(set, _) if self.snapshots.damaged().is_some() => {
+                    quarantine::keep(self.snapshots.folder(), *set, is_snapshot_file)?;
+                }
+                Entries::SetAside(..) => {}
+            }
+            // This node may never have applied the entries before the snapshot.
+            self.snapshots.leaves.miss(id.index)?;
+            tracing::info!(index = id.index, "continuing from a peer's snapshot");
+        }
+        copy.id = id;
+        self.snapshots.adopt_copy(copy.finish(header)?)?;
+        Ok(true)
+    }
+}
