@@ -156,6 +156,12 @@ impl Cluster {
         self.recovery.tolerance = tolerance;
     }
 
+    /// Lets a node whose log was damaged vote in a cold start, as a disk that is known to be stale. It supports no log
+    /// that ends before `committed`. Call this before the first event.
+    pub fn set_stale_by_damage(&mut self, committed: Option<LogPosition>) {
+        self.view.stale_by_damage = committed.filter(|_| self.view.me.lost);
+    }
+
     /// Call this with each view and before each tick.
     pub fn set_anchor_check(&mut self, check: AnchorCheck) {
         self.recovery.anchor = check;

@@ -92,7 +92,8 @@ impl Cluster {
     }
 
     /// Whether this node must reject every leader for now. Among three voters, a lost disk alone would give a replaced
-    /// leader its majority. It therefore waits for an answer to its JOIN, or for its owner.
+    /// leader its majority. It therefore waits for an answer to its JOIN, or for its owner. A damaged disk counts
+    /// as a stale one, against which the extra vote protects.
     pub fn withholds_acknowledgements(&self) -> bool {
         let view = &self.view;
         let is_lost = view.me.lost && !self.mute().may_vote() && !self.recovery.join.is_answered();
@@ -103,6 +104,7 @@ impl Cluster {
             .flat_map(|it| &it.members)
             .filter(|it| it.active);
         is_lost
+            && view.stale_by_damage.is_none()
             && view.confirmations.needed > 0
             && (view.seated().count()..=members.count()).contains(&3)
     }

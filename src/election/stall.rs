@@ -115,6 +115,8 @@ impl Cluster {
         let is_empty = |token| view.position_of(token) == LogPosition::default();
         let has_log = !votes.keys().copied().all(is_empty);
         let is_stale = |token: &Token| match *token == view.me.token {
+            // Whether the other ballots make up for a damaged disk shows only once they have had their time.
+            true if view.stale_by_damage.is_some() => cx.recovery.cold_start.is_overdue(cx),
             true => view.me.lost,
             false => cx.has_stale_disk(*token) || has_log && is_empty(*token),
         };

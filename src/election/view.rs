@@ -27,6 +27,8 @@ pub(crate) struct Round {
 pub(crate) struct View {
     pub settings: Settings,
     pub me: Identity,
+    /// If damage alone has made this node's disk a lost one, the last entry that it knew to be committed.
+    pub stale_by_damage: Option<LogPosition>,
     pub now: u64,
     pub last_tick: u64,
     pub raft: RaftStatus,
@@ -75,6 +77,7 @@ impl View {
             distrusted: BTreeSet::new(),
             settings,
             me,
+            stale_by_damage: None,
             now,
             last_tick: now,
             raft: RaftStatus::default(),

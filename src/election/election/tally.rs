@@ -3,8 +3,9 @@
 use super::voter;
 use super::{pre_vote, winner::Winner};
 use crate::events::Outbox;
-use crate::recovery::rollback_tolerance::{RollbackTolerance, Votes};
-use crate::recovery::{Context, term_mark, voting_after_restart::may_stand};
+use crate::recovery::rollback_tolerance::{RollbackTolerance, Votes, is_by_disk};
+use crate::recovery::voting_after_restart::{disk_voice, may_stand};
+use crate::recovery::{Context, term_mark};
 use crate::view::View;
 use synod_wire::message::{BallotRefusal, Cold, Voice};
 use synod_wire::{Ballot, Certificate, Term, ballot::SignedBallot};
@@ -43,7 +44,7 @@ impl Tally {
             _ if !cx.is_recovering() => Voice::Full,
             Cold::ByOwner => Voice::Owner,
             Cold::Yes if cx.recovery.consent.covers(view, view.raft.position) => Voice::Owner,
-            Cold::Yes | Cold::No => Voice::Disk,
+            Cold::Yes | Cold::No => disk_voice(cx, view.raft.position)?,
         };
         Some(Self {
             ballot,
@@ -104,12 +105,13 @@ impl Tally {
         let trusts_disks = cx.recovery.tolerance != RollbackTolerance::All || resumes(cx);
         let known = self.votes.get(&from).copied();
         let counts = view.all_voters().contains(&from)
-            && (voice != Voice::Disk || trusts_disks && !cx.has_stale_disk(from))
+            && (!is_by_disk(voice) || trusts_disks && !cx.has_stale_disk(from))
+            && (voice != Voice::Damaged || !cx.forecast.trusts_every_disk())
             // The winner of a cold start needs the Raft vote of every signer that it counts.
             && (!winner.must_rule_out_loss(cx, ballot.term) || pre_vote::link_counts(cx, from))
             && ballot == self.ballot
             // A node of release 0.1.0 answers an ordinary request by its disk, even after its owner has decided.
-            && (known.is_none() || (known, voice) == (Some(Voice::Disk), Voice::Owner))
+            && known.is_none_or(|it| is_by_disk(it) && voice == Voice::Owner)
             && view.member(from).is_some_and(|m| view.me.domain.verify(&m.session, &ballot, &signed));
         if counts {
             self.votes.insert(from, voice);
@@ -141,8 +143,9 @@ impl Tally {
         let (ballot, votes) = (self.ballot, &self.votes);
         let meets_tolerance = cx.recovery.tolerance.is_met(cx.view, votes);
         // To give up the anchor, every recovering signer needs its owner's consent.
-        let has = |voice| votes.values().any(|it| *it == voice);
-        let is_waived = !winner.asked_cold(ballot.term) || has(Voice::Owner) && !has(Voice::Disk);
+        let has_consent = votes.values().any(|it| *it == Voice::Owner)
+            && !votes.values().any(|it| is_by_disk(*it));
+        let is_waived = !winner.asked_cold(ballot.term) || has_consent;
         let suffice = cx.view.is_contract_quorum(self.signatures.len())
             && (!winner.must_rule_out_loss(cx, ballot.term) || resumes(cx) || meets_tolerance)
             && cx.recovery.anchor.allows(is_waived)

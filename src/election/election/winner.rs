@@ -130,7 +130,10 @@ impl Winner {
         (candidacy.required_votes, candidacy.has_certificate) = (required, true);
         let signers = |voice| votes.keys().copied().filter(move |it| votes[it] == voice);
         self.consenting_voters = signers(Voice::Owner).collect();
-        self.recovering_voters = signers(Voice::Disk).chain(signers(Voice::Owner)).collect();
+        self.recovering_voters = [Voice::Disk, Voice::Damaged, Voice::Owner]
+            .into_iter()
+            .flat_map(signers)
+            .collect();
     }
 
     /// Call when a window opens. A certificate that is not mined yet may rely on this leader having no successor.

@@ -5,6 +5,8 @@
 //! trusted. The rule is checked for the voter sets in the candidate's log: a later set would have been committed by a
 //! majority of these, and the trusted signer among them would have refused.
 //!
+//! A damaged disk is known to be stale. It uses up the tolerance, and is never trusted.
+//!
 //! The winner then needs the Raft vote of every signer, because a signer's promise can end and a stale disk can have
 //! forgotten a Raft term.
 
@@ -39,6 +41,14 @@ impl fmt::Display for RollbackTolerance {
 /// Who has signed a ballot, and in which capacity.
 pub(crate) type Votes = BTreeMap<Token, Voice>;
 
+/// Whether the signer is recovering, and its owner has decided nothing.
+pub(crate) fn is_by_disk(voice: Voice) -> bool {
+    match voice {
+        Voice::Disk | Voice::Damaged => true,
+        Voice::Full | Voice::Owner => false,
+    }
+}
+
 impl RollbackTolerance {
     pub(crate) const NONE: Self = Self::Disks(0);
 
@@ -50,8 +60,9 @@ impl RollbackTolerance {
             Self::All => usize::MAX,
         };
         let voices = voters.iter().filter_map(|token| votes.get(token));
-        let by_disk = voices.clone().filter(|it| **it == Voice::Disk).count();
-        let trusted = voices.count() - by_disk.min(stale_max);
+        let count = |voice| voices.clone().filter(|it| **it == voice).count();
+        let (by_disk, damaged) = (count(Voice::Disk), count(Voice::Damaged));
+        let trusted = voices.count() - (by_disk + damaged).min(stale_max).max(damaged);
         trusted >= voters.len().div_ceil(2)
     }
 
@@ -65,7 +76,7 @@ impl RollbackTolerance {
 
     /// The rule is waived if an owner has accepted a loss, and the contract's quorum is reached without any disk.
     pub(crate) fn is_met(self, view: &View, votes: &Votes) -> bool {
-        let trusted = votes.iter().filter(|(_, voice)| **voice != Voice::Disk);
+        let trusted = votes.iter().filter(|(_, voice)| !is_by_disk(**voice));
         let trusted = trusted.filter(|(it, _)| view.may_elect(**it)).count();
         let has_owner = votes.values().any(|voice| *voice == Voice::Owner);
         has_owner && view.is_contract_quorum(trusted) || self.covers_raft_voters(view, votes)
@@ -83,15 +94,17 @@ impl RollbackTolerance {
 mod tests {
     use super::*;
 
-    /// Tries every choice of stale disks and every majority.
-    fn is_safe(voters: u32, full: u32, by_disk: u32, stale_max: u32) -> bool {
-        let (full, signers) = ((1_u32 << full) - 1, (1_u32 << (full + by_disk)) - 1);
-        let subsets = || 0..1_u32 << voters;
-        let mut stale =
-            subsets().filter(|set| set & !(signers & !full) == 0 && set.count_ones() <= stale_max);
+    /// Tries every choice of stale disks and every majority. The signers are numbered in the order of `counts`.
+    fn is_safe(voters: u32, [full, by_disk, damaged]: [u32; 3], stale_max: u32) -> bool {
+        let first = |count: u32| (1_u32 << count) - 1;
+        let (undamaged, subsets) = (first(full + by_disk), || 0..1_u32 << voters);
+        let may_be_stale = undamaged & !first(full);
+        let mut stale = subsets().filter(|set| {
+            set & !may_be_stale == 0 && set.count_ones() <= stale_max.saturating_sub(damaged)
+        });
         stale.all(|stale| {
             let mut majorities = subsets().filter(|set| 2 * set.count_ones() > voters);
-            majorities.all(|majority| majority & signers & !stale != 0)
+            majorities.all(|majority| majority & undamaged & !stale != 0)
         })
     }
 
@@ -100,13 +113,18 @@ mod tests {
         for voters in 1..=7 {
             let set: BTreeSet<Token> = (0..voters).map(|id| Token(id.into())).collect();
             for (signers, stale_max) in (0..=voters).flat_map(|n| (0..=3).map(move |m| (n, m))) {
-                for full in 0..=signers {
-                    let voice = |id| if id < full { Voice::Full } else { Voice::Disk };
-                    let votes = (0..signers).map(|id| (Token(id.into()), voice(id)));
+                let splits = (0..=signers).flat_map(|n| (0..=signers - n).map(move |m| (n, m)));
+                for (full, damaged) in splits {
+                    let counts = [full, signers - full - damaged, damaged];
+                    let kinds = [Voice::Full, Voice::Disk, Voice::Damaged]
+                        .into_iter()
+                        .zip(counts);
+                    let voices = kinds.flat_map(|(voice, count)| (0..count).map(move |_| voice));
+                    let votes = set.iter().copied().zip(voices).collect();
                     assert_eq!(
-                        RollbackTolerance::Disks(stale_max).covers(&set, &votes.collect()),
-                        is_safe(voters, full, signers - full, stale_max),
-                        "{voters} voters, {signers} signers, {full} unmuted, tolerance {stale_max}"
+                        RollbackTolerance::Disks(stale_max).covers(&set, &votes),
+                        is_safe(voters, counts, stale_max),
+                        "{voters} voters, signers {counts:?}, tolerance {stale_max}"
                     );
                 }
             }

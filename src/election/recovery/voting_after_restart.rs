@@ -176,7 +176,17 @@ pub(crate) fn may_sign(cx: Context, from: Token, log: LogPosition, cold: Cold) -
         return None;
     }
     let may_resume = cx.view.is_elected(from) && cx.forecast.is_up_to_date(from);
-    (cold == Cold::Yes && !cx.view.me.lost && (may_resume || could_win())).then_some(Voice::Disk)
+    disk_voice(cx, log).filter(|_| cold == Cold::Yes && (may_resume || could_win()))
+}
+
+/// The capacity in which this recovering node may support a log that ends at `log`, without its owner.
+pub(crate) fn disk_voice(cx: Context, log: LogPosition) -> Option<Voice> {
+    if !cx.view.me.lost {
+        return Some(Voice::Disk);
+    }
+    // A log without the entries that this node knew to be committed shows that another disk is stale too.
+    let is_tolerated = log >= cx.view.stale_by_damage? && !cx.forecast.trusts_every_disk();
+    (is_tolerated && !cx.recovery.consent.is_given).then_some(Voice::Damaged)
 }
 
 /// The kind of ballot request with which this node may stand as a candidate.
@@ -195,8 +205,9 @@ pub(crate) fn may_stand(cx: Context) -> Option<Cold> {
     if !view.raft.bootstrapped && view.me.lost && !owner_consent::every_log_is_lost(view) {
         return None;
     }
-    if !view.me.lost && term_mark::is_in_log(view) && anchor == AnchorCheck::Passed {
-        let log = view.raft.position;
+    let log = view.raft.position;
+    if disk_voice(cx, log).is_some() && term_mark::is_in_log(view) && anchor == AnchorCheck::Passed
+    {
         let could_win = consent.covers(view, log) || cx.forecast.cold_start_could_elect(log);
         return could_win.then_some(Cold::Yes);
     }

@@ -79,6 +79,7 @@ impl Controller {
         let mut cluster = Cluster::new(settings.timing, me, elapsed_ms(parts.epoch));
         cluster.set_rollback_tolerance(settings.rollback_tolerance);
         cluster.set_confirmations(settings.confirmations);
+        cluster.set_stale_by_damage(log.stale_by_damage());
         if settings.fast_elections {
             cluster.enable_fast_elections();
         }

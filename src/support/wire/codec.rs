@@ -268,6 +268,7 @@ fn read_voice(r: &mut Reader<'_>) -> Result<Voice, BadBytes> {
         0 => Ok(Voice::Full),
         1 => Ok(Voice::Disk),
         2 => Ok(Voice::Owner),
+        3 => Ok(Voice::Damaged),
         found => Err(BadBytes::Value {
             field: "voice",
             found: found.into(),

@@ -222,6 +222,8 @@ pub enum Voice {
     Disk,
     /// A recovering member whose owner accepts the risk: its disk was lost, or the candidate's log may lack entries.
     Owner,
+    /// As `Disk`, but damage may have cost its log entries. It is sent from feature level 6 on.
+    Damaged,
 }
 
 /// Why a ballot was not signed.

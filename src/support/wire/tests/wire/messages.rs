@@ -83,7 +83,7 @@ fn unknown_enum_and_flag_values_are_refused() {
         (Kind::Heartbeat, 0, 3, "role"),
         (Kind::Heartbeat, 1, 2, "muted"),
         (Kind::BallotRequest, 88, 3, "cold start"),
-        (Kind::Ballot, 136, 3, "voice"),
+        (Kind::Ballot, 136, 4, "voice"),
         (Kind::BallotRefused, 8, 6, "reason"),
         (Kind::TradeRequest, 49 + 24, 2, "side"),
         (Kind::TradeConfirm, 49 + 24, 2, "side"),

@@ -427,7 +427,12 @@ fn colds() -> impl Strategy<Value = Cold> {
 }
 
 fn voices() -> impl Strategy<Value = Voice> {
-    prop_oneof![Just(Voice::Full), Just(Voice::Disk), Just(Voice::Owner)]
+    prop_oneof![
+        Just(Voice::Full),
+        Just(Voice::Disk),
+        Just(Voice::Owner),
+        Just(Voice::Damaged)
+    ]
 }
 
 fn refusals() -> impl Strategy<Value = BallotRefusal> {
