@@ -29,6 +29,27 @@ async fn oversized_requests_are_refused_in_both_protocols() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn endless_spaces_are_refused_at_the_size_limit() {
+    let cluster = Cluster::start().await;
+    for (path, start) in [("kv/put", ""), ("kv/put", "{}"), ("watch", "")] {
+        // The body never ends, so only the limit can end the call before its timeout.
+        let spaces = stream::repeat(vec![b' '; REQUEST_BYTES_MAX / 4]);
+        let parts = stream::StreamExt::chain(
+            stream::iter([start.into()]),
+            stream::StreamExt::take(spaces, 7),
+        );
+        let parts = stream::StreamExt::chain(parts, stream::pending());
+        let body = Body::from_stream(stream::StreamExt::map(parts, Ok::<_, Infallible>));
+        let request = Request::post(format!("/v3/{path}")).body(body).unwrap();
+        let response = cluster.node(1).http(request).await;
+        let answer = axum::body::to_bytes(response.into_body(), usize::MAX);
+        let answer = String::from_utf8(answer.await.unwrap().into()).unwrap();
+        assert!(answer.contains("request is too large"), "{path}: {answer}");
+    }
+    cluster.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_largest_value_passes_through_a_follower() {
     let cluster = Cluster::start().await;
     let (node, value) = (cluster.node(2), "x".repeat(REQUEST_BYTES_MAX - 100));

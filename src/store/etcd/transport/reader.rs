@@ -36,6 +36,8 @@ pub(crate) struct Reader {
     protocol: Protocol,
     buffer: BytesMut,
     scanner: JsonScanner,
+    /// The white space that was dropped since the last message. It counts towards the size of the next.
+    skipped_bytes: usize,
     /// When the message in progress must be complete.
     due: Option<Instant>,
     ticket: Arc<Ticket>,
@@ -48,6 +50,7 @@ impl Reader {
             protocol,
             buffer: BytesMut::new(),
             scanner: JsonScanner::default(),
+            skipped_bytes: 0,
             due: None,
             ticket,
         }
@@ -94,13 +97,14 @@ impl Reader {
                 Protocol::Json => self.split_json()?,
             };
             if message.is_some() {
+                self.skipped_bytes = 0;
                 if self.buffer.is_empty() {
                     // An idle stream must not keep the allocation of a large message.
                     self.buffer = BytesMut::new();
                 }
                 return Ok(message);
             }
-            if self.buffer.len() > JSON_BYTES_MAX {
+            if self.skipped_bytes + self.buffer.len() > JSON_BYTES_MAX {
                 return Err(self.discard().await);
             }
             if self.buffer.len() > CALL_BYTES {
@@ -140,6 +144,7 @@ impl Reader {
     fn split_json(&mut self) -> Result<Option<Bytes>> {
         let spaces = self.buffer.len() - self.buffer.trim_ascii_start().len();
         self.buffer.advance(spaces);
+        self.skipped_bytes += spaces;
         let len = self.scanner.scan(&self.buffer)?;
         Ok(len.map(|len| self.buffer.split_to(len).freeze()))
     }
