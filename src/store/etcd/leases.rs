@@ -129,6 +129,10 @@ impl Lessor {
         table
     }
 
+    pub(crate) fn lacks_deadlines(&self) -> bool {
+        self.table().lacks_deadlines()
+    }
+
     /// The current term, if this node leads it. Here each leader has its own, numbered by the index of its first entry.
     fn own_term(&self) -> Option<u64> {
         let (term, leader) = self

@@ -58,6 +58,14 @@ impl Etcd {
         Some(shared.capacity.apps_bytes_max(&shared.log.get()?.shared))
     }
 
+    /// Whether this node has yet to copy the deadlines of the leases. If another node restarts meanwhile, every lease
+    /// can get its full time again.
+    #[doc(hidden)]
+    pub fn lacks_lease_deadlines(&self) -> bool {
+        let lessor = self.0.shared.lessor.get();
+        lessor.is_some_and(|it| it.lacks_deadlines())
+    }
+
     /// Attaches the log, and then wakes watchers and does the leader's duties until [`Self::shutdown`]. Call it once.
     /// The log must have [`synod_kv::Namespaces`] too.
     pub async fn run(self, log: Handle<Kv>) {

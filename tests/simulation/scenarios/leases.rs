@@ -106,6 +106,26 @@ fn a_lease_keeps_its_age_through_a_rolling_restart_but_not_through_a_blackout() 
 }
 
 #[test]
+#[ignore = ".ci/full soak"]
+fn a_lease_keeps_its_age_if_each_restart_follows_the_last_as_soon_as_that_node_is_ready() {
+    passes(Config::shipped(), async |world| {
+        let id = Client::anywhere().grant(0, 3_600).await.unwrap();
+        sleep_ms(30_000).await;
+        for _ in 0..5 {
+            for token in world.by_role().into_iter().rev() {
+                world.restart(token).await;
+                let has_deadlines = || !world.replica(token).unwrap().etcd.lacks_lease_deadlines();
+                while !(world.has_caught_up(token) && has_deadlines()) {
+                    sleep_ms(1).await;
+                }
+            }
+            world.until_ready().await;
+            assert!(left_s(world, id).await <= 3_570);
+        }
+    });
+}
+
+#[test]
 fn a_keep_alive_follows_a_new_leader_at_once() {
     passes(Config::local(), async |world| {
         let (leader, follower) = (world.leader(), world.by_role()[1]);

@@ -68,6 +68,12 @@ impl NodeBackend {
         {
             (part.ok, part.detail) = (false, why);
         }
+        if let Some(part) = parts.iter_mut().find(|it| it.name == "log" && it.ok)
+            && snapshot.phase == Phase::Serving
+            && self.etcd.get().is_some_and(|it| it.lacks_lease_deadlines())
+        {
+            (part.ok, part.detail) = (false, "copying the deadlines of the leases".to_owned());
+        }
         if let Some((gas, wallet)) = snapshot.gas.zip(snapshot.wallet)
             && self.status.is_gas_low(&gas)
             && let Some(part) = parts.iter_mut().find(|it| it.name == "gas" && it.ok)

@@ -30,6 +30,7 @@ pub(super) struct Table {
     version: u64,
     /// When the deadlines were last known to be complete. `None` after a start or a change of the voters.
     informed: Option<Mark>,
+    was_informed: bool,
     /// The term in which this node has collected the deadlines as the leader. It sees every renewal of that term.
     collected_in: Option<u64>,
 }
@@ -79,6 +80,7 @@ impl Table {
             voters: Vec::new(),
             version: 0,
             informed: None,
+            was_informed: false,
             collected_in: None,
         }
     }
@@ -187,6 +189,11 @@ impl Table {
         self.informed.is_some()
     }
 
+    /// Whether there are leases, and this process has never learned how old they are.
+    pub(super) fn lacks_deadlines(&self) -> bool {
+        !self.was_informed && !self.leases.is_empty()
+    }
+
     pub(super) fn has_collected(&self, term: u64) -> bool {
         self.term == term && self.collected_in == Some(term)
     }
@@ -245,6 +252,6 @@ impl Table {
         }
         self.clock.grant_grace();
         self.collected_in = (source == Source::Voter).then_some(mark.term);
-        self.informed = Some(mark);
+        (self.informed, self.was_informed) = (Some(mark), true);
     }
 }
