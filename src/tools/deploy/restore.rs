@@ -61,7 +61,8 @@ pub(super) async fn prepare(
         cluster.folder.path.display()
     );
     ensure!(
-        !facts.nodes.values().any(|it| it.serves || it.leads),
+        !facts.nodes.values().any(|it| it.serves || it.leads)
+            && !serves_on_former_host(cluster).await,
         "the cluster still has its data, which a restore never replaces. Repeat the command without --restore. \
          To bring back deleted or changed keys, use `synod snapshot undo`"
     );
@@ -116,6 +117,20 @@ pub(super) async fn prepare(
             .context("nothing was changed")?;
     }
     Ok(Some(chosen))
+}
+
+/// Whether a CVM serves that the plan would replace. Its successor would get the log from it, and not from the backup.
+async fn serves_on_former_host(cluster: &Cluster<'_>) -> bool {
+    for cvm in cluster.journal.cvms.iter().filter(|it| !it.is_deleted) {
+        let wanted = cluster.spec.nodes.get(&cvm.node);
+        if wanted.is_none_or(|it| it.host != cvm.host)
+            && let Ok(status) = nodes::status(cluster.folder, cvm.url.as_deref()).await
+            && (status.phase == "serving" || status.takes_writes)
+        {
+            return true;
+        }
+    }
+    false
 }
 
 async fn check_newer(

@@ -228,6 +228,20 @@ async fn a_backup_that_is_newer_than_every_disk_is_restored_on_new_hosts() -> Re
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_restore_onto_new_hosts_is_refused_before_it_pays_while_the_old_ones_serve() -> Result<()>
+{
+    let (_turn, project) = (turn().await, Project::new()?);
+    project.init("synod deploy --init simulator").await?;
+    for line in [DEPLOY, &format!("synod snapshot save saved {KV}")] {
+        project.run(line, 0).await?;
+    }
+    project.replace_all_hosts()?;
+    let reported = project.run(&format!("{DEPLOY} --restore saved"), 1).await?;
+    ensure!(reported.contains("still has its data"), "{reported}");
+    project.has_paid_for(FIRST_TRANSACTIONS, 3).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn writes_in_a_newer_backup_are_given_up_only_by_name() -> Result<()> {
     let _turn = turn().await;
     let project = Project::with_backups("to = \"backups\"\ninterval = \"1s\"\nkeep = 2").await?;
