@@ -12,6 +12,8 @@ pub struct QuorumStatus {
     pub lacks_extra_vote: bool,
     /// When this leader sent the newest request that a quorum has acknowledged.
     pub confirmed_at: Option<u64>,
+    /// This node gives no Raft vote in a term before this one.
+    pub bound_to: Term,
 }
 
 /// Counts the blocks after the contract's last election.

@@ -161,7 +161,11 @@ impl Cluster {
         };
         match (view.prefers_rounds, uses_chain) {
             (true, _) => self.begin_transfer(decision),
-            (false, true) if view.deferred.is_none() => self.hand_over(Some(decision)),
+            (false, true) if view.deferred.is_none() => {
+                // A second attempt would pause writes again.
+                self.departure.requested = None;
+                self.hand_over(Some(decision));
+            }
             (false, _) => return,
         }
         self.departure.has_named_successor |= self.departure.stopping_since.is_some();

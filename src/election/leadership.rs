@@ -77,10 +77,10 @@ impl Leadership {
     }
 
     /// Overrides what Raft has just reported: a stuck node counts as stopped, and one that steps down does not lead.
-    pub(crate) fn on_tick(&mut self, view: &mut View, writes_paused: bool) {
+    pub(crate) fn on_tick(&mut self, view: &mut View, has_promised: bool) {
         self.may_lead_raft = view.raft.leading || view.raft.stalled || view.raft.stopped;
         self.outdated_in = self.outdated_in.filter(|_| self.may_lead_raft);
-        self.progress.on_tick(view, writes_paused);
+        self.progress.on_tick(view, has_promised);
         view.raft.stopped |= self.progress.node_is_stuck(view);
         if self.progress.must_step_down(view) {
             (view.raft.leading, view.raft.stalled) = (false, false);

@@ -16,6 +16,7 @@
 //! | `rounds` | Who leads before the contract knows it, and which sessions count meanwhile? |
 //! | `reorganisation` | What does a winner need while the chain can still remove its election? |
 //! | `repair` | When does a node with a damaged log hand over and restart? |
+//! | `false_view` | When does a node restart to forget a term that the chain does not have? |
 //! | `membership` | Who becomes a voter, and when does a removed node exit? The driver calls this part directly. |
 
 mod confirmations;
@@ -23,6 +24,7 @@ mod deferral;
 mod election;
 mod events;
 mod failure_detection;
+mod false_view;
 mod fast_elections;
 mod freshness;
 mod hand_over;
@@ -76,6 +78,7 @@ pub struct Cluster {
     rounds: rounds::Rounds,
     departure: hand_over::Departure,
     repair: Option<repair::Repair>,
+    false_view: false_view::FalseView,
     out: Outbox,
     heartbeat_due: u64,
 }
@@ -91,6 +94,7 @@ impl Cluster {
             rounds: Default::default(),
             departure: Default::default(),
             repair: None,
+            false_view: Default::default(),
             out: Outbox {
                 effects: Default::default(),
                 act_due: now,
@@ -194,8 +198,10 @@ impl Cluster {
         }
         self.view.raft = raft;
         self.end_outdated_window();
-        let (now, writes_paused) = (self.view.now, self.pen_down());
-        self.leadership.on_tick(&mut self.view, writes_paused);
+        let (now, voter) = (self.view.now, &self.election.voter);
+        let is_bound =
+            self.won().is_some() && voter.has_promised(&self.view) && !voter.is_for_hand_over;
+        self.leadership.on_tick(&mut self.view, is_bound);
         self.view.last_tick = now;
         if self.view.peers.on_tick(now, &mut self.out) {
             self.election.candidate.backoff.reset();
@@ -400,7 +406,8 @@ impl Cluster {
     fn on_signed(&mut self, ballot: &Ballot, log: LogPosition) {
         let (view, out) = (&self.view, &mut self.out);
         self.recovery.voting.support(view, ballot, log, out);
-        self.election.voter.on_signed(view, ballot);
+        let cx = Context::new(view, &self.leadership, &self.recovery);
+        self.election.voter.on_signed(cx, ballot);
     }
 
     fn submit(&mut self, certificate: Option<Certificate>) {

@@ -81,7 +81,9 @@ impl Cluster {
     /// entries, and in a small cluster it needs this leader's Raft vote. The driver tells clients to retry.
     pub fn pen_down(&self) -> bool {
         let transfers = matches!(self.context().successor(), Some(to) if to != self.view.me.token);
-        self.won().is_some() && (transfers || self.election.voter.has_promised(&self.view))
+        let awaits_election = self.leadership.transfer.awaits_election(&self.view)
+            || self.election.voter.has_promised(&self.view);
+        self.won().is_some() && (transfers || awaits_election)
     }
 
     /// Whether this node's CALL_ELECTION still awaits the leader's answer.
@@ -89,9 +91,10 @@ impl Cluster {
         self.leadership.transfer.is_calling()
     }
 
-    /// The promise of this node's newest ballot.
+    /// The promise of this node's newest ballot to reject appends.
     pub fn promise(&self) -> Option<Promise> {
-        self.election.voter.promise
+        let voter = &self.election.voter;
+        voter.promise.filter(|_| !voter.is_for_hand_over)
     }
 
     /// The Raft votes that this winner needs even if it has a majority. Empty unless it won a cold start.

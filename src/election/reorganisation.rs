@@ -110,8 +110,9 @@ impl Cluster {
     }
 
     /// Whether this node has won a cold start as the last leader, without the ballots that the tolerance demands. A
-    /// reorganisation may have hidden a later leader from it, so confirmations do not replace its extra vote.
-    fn is_resuming(&self) -> bool {
+    /// reorganisation may have hidden a later leader from it, so neither confirmations nor a recovering voter replace
+    /// its extra vote.
+    pub fn is_resuming(&self) -> bool {
         let required = self.election.winner.required_votes(self.context());
         required.is_some_and(BTreeSet::is_empty)
     }

@@ -61,7 +61,7 @@ pub(crate) struct Repair {
 
 /// A time, and this node's commit index then.
 #[derive(Clone, Copy)]
-struct Progress {
+pub(crate) struct Progress {
     at: u64,
     committed: u64,
 }
@@ -97,7 +97,9 @@ impl Cluster {
         repair.intact_peers.clone_from(&damage.intact_peers);
         // No successor can win against the log of a leader that blocks every commit.
         let is_blocking = self.blocks_commits(&mut repair);
-        let is_due = self.is_spare(&mut repair) || damage.has_stopped_raft || is_blocking;
+        let is_intact = |it| damage.intact_peers.contains(&it);
+        let is_due =
+            self.is_spare(&mut repair.spare, is_intact) || damage.has_stopped_raft || is_blocking;
         let obstacle = match damage {
             Damage {
                 has_space: false, ..
@@ -178,7 +180,12 @@ impl Cluster {
     }
 
     /// Whether the others have had an intact leader and a quorum for a while, and hold what was committed before that.
-    fn is_spare(&self, repair: &mut Repair) -> bool {
+    /// `spare` keeps the start of that time between calls.
+    pub(crate) fn is_spare(
+        &self,
+        spare: &mut Option<Progress>,
+        is_intact: impl Fn(Token) -> bool,
+    ) -> bool {
         let (view, me) = (&self.view, self.view.me.token);
         let is_quorum = |counts: &dyn Fn(Token) -> bool| {
             majority(&view.seats(), counts) && view.raft_majority(counts)
@@ -190,20 +197,20 @@ impl Cluster {
                 && view.may_elect(it)
                 && beat.is_some_and(|it| !it.muted && it.term == view.highest_term())
         };
-        let leader = view.leader().filter(|it| repair.intact_peers.contains(it));
+        let leader = view.leader().filter(|it| is_intact(*it));
         let is_led = leader.is_some_and(|it| is_ready(it) && view.claims_quorum(it));
         if !is_led || self.leader_gone() || !is_quorum(&is_ready) {
-            repair.spare = None;
+            *spare = None;
             return false;
         }
-        let since = *repair.spare.get_or_insert(Progress::of(view));
+        let since = *spare.get_or_insert(Progress::of(view));
         // Lower ids go first, so that two nodes that have waited for the same event do not both restart.
         let turns = view.seats().range(..me).count() as u64;
         if view.now - since.at < (1 + turns * TURN_NOTICES) * notice_ms(view) {
             return false;
         }
         let is_held = is_quorum(&|it| is_ready(it) && since.is_held_by(view, it));
-        repair.spare = is_held.then_some(since);
+        *spare = is_held.then_some(since);
         is_held
     }
 }

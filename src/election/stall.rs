@@ -2,7 +2,7 @@
 
 use crate::leadership::step_down::{lagging_voters, stuck_after_ms};
 use crate::{Cluster, view::majority};
-use synod_wire::{LogPosition, Token, message::Voice};
+use synod_wire::{LogPosition, Term, Token, message::Voice};
 
 /// Why this node does not see the cluster commit writes. All lists are ascending.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -46,6 +46,8 @@ pub enum Stall {
     OtherTerm(Token),
     /// The winner has a bare majority, and waits for one more vote or for the confirmations of its election.
     Confirmations,
+    /// The chain showed this term at the registration, and has an earlier one now. The node will register again.
+    FalseTerm(Term),
 }
 
 impl Cluster {
@@ -68,6 +70,9 @@ impl Cluster {
         if self.leader_gone() {
             let other = view.working_leader().map(Stall::OtherTerm);
             return Some(other.unwrap_or_else(|| self.why_no_leader()));
+        }
+        if let Some(term) = self.false_registered_term() {
+            return Some(Stall::FalseTerm(term));
         }
         if self.awaits_confirmations() {
             return Some(Stall::Confirmations);

@@ -101,6 +101,8 @@ pub enum RequestKind {
     PreVote,
     /// A Raft vote.
     Vote,
+    /// A request to store a Raft term, which a recovering node grants too.
+    Witness,
     /// Entries, or a heartbeat.
     Append,
     /// Part of a snapshot.
@@ -115,7 +117,7 @@ impl RequestKind {
     /// Whether the receiver may have to write to its disk before it responds.
     pub(crate) fn needs_disk(self) -> bool {
         match self {
-            Self::PreVote | Self::Vote | Self::Append | Self::Snapshot => true,
+            Self::PreVote | Self::Vote | Self::Witness | Self::Append | Self::Snapshot => true,
             Self::Transfer | Self::Client => false,
         }
     }
@@ -217,7 +219,7 @@ pub fn check_request(
         RequestKind::PreVote | RequestKind::Vote if standing.mute == Mute::Muted => {
             Err(Refusal::Muted)
         }
-        RequestKind::PreVote | RequestKind::Vote => Ok(()),
+        RequestKind::PreVote | RequestKind::Vote | RequestKind::Witness => Ok(()),
         RequestKind::Append => check_entries(standing, now, head),
         RequestKind::Snapshot => Ok(()),
         RequestKind::Transfer => Err(Refusal::Unsupported(head.kind)),

@@ -1,8 +1,11 @@
 //! When a member signs a ballot, as in Raft's RequestVote. It must consider the leader gone, the candidate's log must
 //! be at least as new as its own, and the ballot must match its view of the contract. It promises to reject appends
 //! from earlier leaders while the election lasts, so a candidate elected by live signers also wins the Raft vote.
+//!
+//! In a hand-over the leader pauses its writes instead. It keeps its quorum, and so can go on if no block comes.
 
 use crate::events::{Promise, require};
+use crate::leadership::transfer::pause_max_ms;
 use crate::recovery::{Context, term_mark, voting_after_restart};
 use crate::view::{BALLOT_BLOCKS, View};
 use std::collections::BTreeMap;
@@ -97,6 +100,8 @@ pub(crate) fn views_differ(reason: BallotRefusal) -> bool {
 #[derive(Default)]
 pub(crate) struct Voter {
     pub promise: Option<Promise>,
+    /// The promise is only for the successor of a working leader. It is short, and rejects no appends.
+    pub is_for_hand_over: bool,
     /// The term and block time of the last ballot, and when this node first signed at that block time.
     signed_at: Option<((Term, Option<u64>), u64)>,
     /// The candidates that the promise is for, and when this node last signed for each.
@@ -111,7 +116,8 @@ impl Voter {
 
     /// A ballot for the present leader promises nothing. The signer accepts only that candidate's entries, so it
     /// cannot get ahead of it, and writes need not wait for the contract.
-    pub(crate) fn on_signed(&mut self, view: &View, ballot: &Ballot) {
+    pub(crate) fn on_signed(&mut self, cx: Context, ballot: &Ballot) {
+        let view = cx.view;
         let (term, deadline) = (ballot.term, ballot.deadline);
         if view.is_elected(ballot.candidate) {
             return;
@@ -123,7 +129,16 @@ impl Voter {
         self.signed_at.take_if(|(signed, _)| *signed != block);
         let (_, since) = *self.signed_at.get_or_insert((block, view.now));
         let until_ms = since + left_s.min(DEADLINE_MAX_S) * 1_000 + PROMISE_SLACK_MS;
-        let earlier = self.promise.filter(|it| it.term == term);
+        let earlier = self
+            .promise
+            .filter(|it| it.term == term && view.now < it.until_ms);
+        self.is_for_hand_over = cx.successor() == Some(ballot.candidate)
+            && !cx.leader_gone()
+            && (earlier.is_none() || self.is_for_hand_over);
+        let until_ms = match self.is_for_hand_over {
+            true => view.now + pause_max_ms(view),
+            false => until_ms,
+        };
         let until_ms = earlier.map_or(until_ms, |it| it.until_ms.max(until_ms));
         self.promise = Some(Promise { term, until_ms });
         self.candidates.retain(|_, _| earlier.is_some());
@@ -140,7 +155,8 @@ impl Voter {
         };
         let (peers, settings) = (&view.peers, &view.settings);
         let is_working = |it| it != view.me.token && view.claims_quorum(it);
-        let leader_works = !has_submitted && view.leader().is_some_and(is_working);
+        let leader_works =
+            !has_submitted && !self.is_for_hand_over && view.leader().is_some_and(is_working);
         self.candidates.retain(|&token, signed_at| {
             let age_ms = view.now - *signed_at;
             let has_given_up = age_ms >= settings.suspect_ms

@@ -38,20 +38,20 @@ pub(crate) struct Progress {
     pub commit: Timer,
     /// How long this leader has made no progress without a voter that it must not count.
     restricted: Timer,
-    /// How long this leader has paused writes for a successor.
+    /// How long this leader has paused writes because of a ballot that it signed while it had stepped down.
     paused: Timer,
     /// How long the leader's heartbeats have said that it has stepped down.
     resigned: Timer,
 }
 
 impl Progress {
-    pub(crate) fn on_tick(&mut self, view: &View, writes_paused: bool) {
+    pub(crate) fn on_tick(&mut self, view: &View, has_promised: bool) {
         // Time in which this process did not run is no fault of its disk or its peers.
         let elapsed_ms = (view.now - view.last_tick).min(2 * view.settings.heartbeat_ms);
         let (durable, applied) = (view.raft.position.index, view.raft.applied);
         let unsynced = (durable < view.raft.appended).then_some(durable);
         let unapplied = (applied < view.raft.committed).then_some(applied);
-        let paused = writes_paused.then(|| view.highest_term().0);
+        let paused = has_promised.then(|| view.highest_term().0);
         self.disk.observe(unsynced, elapsed_ms);
         self.apply.observe(unapplied, elapsed_ms);
         self.commit.observe(pending_commit(view), elapsed_ms);
@@ -73,8 +73,8 @@ impl Progress {
             || view.raft.leading && self.restricted.is_stuck(view)
             // `TermStart` names the election's transaction, so a winner that has lost the chain too early cannot write it.
             || view.chain_silent && view.won().is_some() && view.unstarted_term() > view.known_election
-            // The leader's ballot for a successor keeps it from writing until the ballot expires, even if that election
-            // has failed. A new election ends the promise sooner.
+            // The leader's ballot for another node keeps it from writing until the ballot expires, even if that
+            // election has failed. A new election ends the promise sooner.
             || self.paused.waited_ms >= stuck_after_ms(view) + BALLOT_BLOCKS * view.block_ms()
     }
 

@@ -5,15 +5,15 @@
 //! ```
 //!
 //! HAND_OVER waives only the rule that the leader must be gone, for one candidate, one term and one time window. So it
-//! is as safe as any election. If the successor dies, or its ballots or transaction are lost, the window closes and the
-//! leader continues. Signers reject its appends until their promises end. If that costs it its quorum, an ordinary
-//! election follows after the fail time.
+//! is as safe as any election. If the successor dies, its ballots are lost or no block has its transaction in time, the
+//! leader continues. An election that is mined later still counts, and then costs as much as a failover.
 
 use super::TermRole;
+use super::step_down::stuck_after_ms;
 use crate::events::{CallRefusal, Notice, Outbox, require};
 use crate::view::View;
 use std::collections::BTreeMap;
-use synod_wire::{Message, Term, Token};
+use synod_wire::{Message, Term, Token, message::Role};
 
 /// Each election costs a transaction, so a member may force one in this many call intervals (a minute on a LAN).
 const CALLER_INTERVALS: u64 = 12;
@@ -196,6 +196,16 @@ impl Transfer {
         (view.now < open.end && view.next_term() == Some(*term)).then_some(*to)
     }
 
+    /// Whether the successor still waits for its election to be mined. The leader may not have signed for it.
+    pub(crate) fn awaits_election(&self, view: &View) -> bool {
+        self.window.as_ref().is_some_and(|((term, to), open)| {
+            view.next_term() == Some(*term)
+                && view.now < open.start + pause_max_ms(view)
+                && view.role_of(*to) == Some(Role::Candidate)
+                && view.is_present(*to)
+        })
+    }
+
     /// A leader may have written since the last tick. It knows where its log ends only after a tick within the window.
     pub(crate) fn knows_end_of_log(&self, view: &View) -> bool {
         view.won().is_none() || matches!(&self.window, Some((_, it)) if view.last_tick > it.start)
@@ -213,6 +223,11 @@ impl Transfer {
     fn began_within(&self, view: &View, ms: u64) -> bool {
         self.began_at.is_some_and(|at| view.now - at < ms)
     }
+}
+
+/// The longest pause of writes for a successor's election, which is about as long as a failover through the contract.
+pub(crate) fn pause_max_ms(view: &View) -> u64 {
+    stuck_after_ms(view) + view.block_ms()
 }
 
 fn window_ms(view: &View) -> u64 {

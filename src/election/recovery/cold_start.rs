@@ -42,7 +42,12 @@ impl ColdStart {
 
     /// Whether this node is a recovering voter, and the others have had time to finish the cold start without it.
     pub(crate) fn is_overdue(&self, cx: Context) -> bool {
-        let waits = matches!(self.needed_since, Some(at) if cx.view.now - at >= round_ms(cx.view));
+        // The ballot of a damaged disk may have counted, and the election then waits for its block.
+        let mining_ms = cx
+            .view
+            .stale_by_damage
+            .map_or(0, |_| cx.view.settings.submit_ms + cx.view.block_ms());
+        let waits = matches!(self.needed_since, Some(at) if cx.view.now - at >= round_ms(cx.view) + mining_ms);
         let is_voter = cx.is_recovering() && cx.view.is_elector();
         // A node that was elected a moment ago may still start its term.
         waits && is_voter && cx.leader_gone() && self.has_begun(cx)

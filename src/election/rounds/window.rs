@@ -27,6 +27,7 @@ pub(crate) struct Window {
     is_open: bool,
     /// It has followed a round or a second winner in this term, so it neither confirms a close nor joins a later window.
     has_followed: bool,
+    has_seen_two_winners: bool,
     restriction: Option<(Term, SessionList)>,
     closing_since: u64,
 }
@@ -46,6 +47,10 @@ impl Window {
 
     pub(crate) fn is_restricted(&self) -> bool {
         self.restriction.is_some()
+    }
+
+    pub(crate) fn has_seen_two_winners(&self) -> bool {
+        self.has_seen_two_winners
     }
 
     /// Whether the member's current session is listed.
@@ -124,7 +129,7 @@ impl Window {
         if let Some(winner) = chain.and_then(|it| it.leader)
             && *self.winner.get_or_insert(winner) != winner
         {
-            (self.is_open, self.has_followed) = (false, true);
+            (self.is_open, self.has_followed, self.has_seen_two_winners) = (false, true, true);
         }
     }
 

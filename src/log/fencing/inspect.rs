@@ -34,6 +34,7 @@ impl Request {
         let kind = match &self.rpc {
             Rpc::PreVote(_) => RequestKind::PreVote,
             Rpc::Vote(_) => RequestKind::Vote,
+            Rpc::Witness { .. } => RequestKind::Witness,
             Rpc::Append(_) => RequestKind::Append,
             Rpc::Snapshot(_) => RequestKind::Snapshot,
             Rpc::Transfer => RequestKind::Transfer,

@@ -14,7 +14,9 @@ pub(crate) const VOTERS_MAX: usize = 64;
 impl Request {
     pub(crate) fn check(&self, from: Token, cluster: ClusterId) -> Result<(), Refusal> {
         let done = match &self.rpc {
-            Rpc::PreVote(vote) | Rpc::Vote(vote) => check_vote(from, vote),
+            Rpc::PreVote(vote) | Rpc::Vote(vote) | Rpc::Witness { request: vote, .. } => {
+                check_vote(from, vote)
+            }
             Rpc::Append(append) => check_append(from, append, cluster),
             Rpc::ReadTraced(traced) => ensure(
                 (1..=TRACED_MAX).contains(&traced.len()),

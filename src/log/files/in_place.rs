@@ -107,8 +107,8 @@ impl PendingRepair {
         *lock(&self.members) = others.map(listed).collect();
     }
 
-    /// Stops waiting for other voters, because the owner says that they are lost. The node then takes a snapshot without
-    /// their confirmation, or sets its files aside. Returns false if it waits for none.
+    /// Stops waiting for other voters, because the owner says that they are lost. The node then takes a snapshot
+    /// without their confirmation, or sets its files aside. Returns false if it waits for none.
     pub fn abandon(&self) -> bool {
         let waits = match self.obstacle() {
             Some(RepairObstacle::SilentVoters(_) | RepairObstacle::UnconfirmedSnapshot) => true,

@@ -99,6 +99,13 @@ pub enum Rpc {
     /// Asks whether the peer could check a `Members` entry with the fields of this [`crate::MemberListAt`]. The response is
     /// `Written`.
     MemberList(Hash, u64, Option<Hash>),
+    /// Asks a recovering voter to store the candidate's Raft term, at feature level 6. The response is `Vote`, and
+    /// never counts towards a majority.
+    Witness {
+        request: VoteRequest,
+        /// Nothing is stored yet.
+        is_pre_vote: bool,
+    },
 }
 
 #[derive(Serialize, Deserialize)]
@@ -166,7 +173,7 @@ pub struct Cosignature {
     pub note: Option<NoteSignature>,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Copy, Serialize, Deserialize)]
 pub struct VoteRequest {
     pub vote: Vote,
     pub last_log_id: Option<LogId>,

@@ -3,8 +3,13 @@
 //!
 //! openraft counts any majority, so granted votes are held back until there are enough. Pre-votes are held back too, so
 //! that a winner which has to wait raises no Raft term.
+//!
+//! The extra voter only has to remember the Raft term. So it may be a *witness*: a recovering voter, whose vote
+//! openraft never sees.
 
-use super::Log;
+use super::{Inner, Log};
+use crate::fencing::Refusal;
+use crate::format::rpc::{Response, VoteRequest};
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -21,6 +26,8 @@ pub struct ExtraVote {
     pub voter_sets: Vec<BTreeSet<Token>>,
     /// With this voter, any majority is enough.
     pub previous_leader: Option<Token>,
+    /// The extra vote may be a witness's.
+    pub counts_witnesses: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -41,8 +48,16 @@ pub(super) struct Votes {
 #[derive(Default)]
 struct State {
     needed: Option<ExtraVote>,
-    /// For each phase, the newest Raft term and the peers that have granted it.
-    granted: [(u64, BTreeSet<Token>); 2],
+    /// For each phase.
+    granted: [Granted; 2],
+}
+
+/// The peers that have granted the newest Raft term.
+#[derive(Default)]
+struct Granted {
+    raft_term: u64,
+    voters: BTreeSet<Token>,
+    witnesses: BTreeSet<Token>,
 }
 
 impl ExtraVote {
@@ -51,10 +66,26 @@ impl ExtraVote {
         (self.voter_sets.iter()).all(|set| set.iter().filter(votes).count() > set.len() / 2 + extra)
     }
 
-    fn is_met(&self, peers: &BTreeSet<Token>) -> bool {
+    fn is_met(&self, granted: &Granted) -> bool {
         self.previous_leader
-            .is_some_and(|it| it == self.winner || peers.contains(&it))
-            || self.has_majority_plus(1, peers)
+            .is_some_and(|it| it == self.winner || granted.voters.contains(&it))
+            || self.has_majority_plus(1, &(&granted.voters | &granted.witnesses))
+    }
+}
+
+impl Inner {
+    /// Votes whatever this node's log holds, because the majority has compared the logs.
+    pub(super) async fn witness(
+        &self,
+        mut request: VoteRequest,
+        is_pre_vote: bool,
+    ) -> Result<Response, Refusal> {
+        request.last_log_id = request.last_log_id.max(self.out.store.last());
+        let response = match is_pre_vote {
+            true => self.pre_vote(request.into()).await?,
+            false => self.vote(request.into()).await?,
+        };
+        Ok(Response::Vote(response.into()))
     }
 }
 
@@ -68,6 +99,11 @@ impl Log {
     /// Whether a majority would vote for this node, and only the extra vote is missing.
     pub fn lacks_extra_vote(&self) -> bool {
         self.0.out.votes.lacks_extra()
+    }
+
+    /// The term before which this node gives no vote.
+    pub fn bound_to(&self) -> Term {
+        Term(self.0.out.votes.bound_to.load(Ordering::SeqCst))
     }
 
     /// Stops all requests for the present Raft term at once, and makes a leader resign.
@@ -98,11 +134,44 @@ impl Votes {
     fn lacks_extra(&self) -> bool {
         let State {
             needed,
-            granted: [(_, peers), _],
+            granted: [granted, _],
         } = &*self.state.borrow();
         needed
             .as_ref()
-            .is_some_and(|it| it.has_majority_plus(0, peers) && !it.is_met(peers))
+            .is_some_and(|it| it.has_majority_plus(0, &granted.voters) && !it.is_met(granted))
+    }
+
+    pub(super) fn counts_witnesses(&self) -> bool {
+        let state = self.state.borrow();
+        state.needed.as_ref().is_some_and(|it| it.counts_witnesses)
+    }
+
+    /// Records that `from` has granted `raft_term` to the winner of `term` as a witness.
+    pub(super) fn add_witness(&self, phase: Phase, from: Token, terms: (Term, u64)) {
+        self.add(phase, terms, |it| it.witnesses.insert(from));
+    }
+
+    fn add(
+        &self,
+        phase: Phase,
+        (term, raft_term): (Term, u64),
+        insert: impl FnOnce(&mut Granted) -> bool,
+    ) {
+        self.state.send_if_modified(|state| {
+            let granted = &mut state.granted[phase as usize];
+            if state.needed.as_ref().is_none_or(|it| it.term != term)
+                || raft_term < granted.raft_term
+            {
+                return false;
+            }
+            if granted.raft_term < raft_term {
+                *granted = Granted {
+                    raft_term,
+                    ..Granted::default()
+                };
+            }
+            insert(granted)
+        });
     }
 
     /// Call this before this node asks for a vote or gives one. A leader that a reorganisation has restored must not
@@ -139,21 +208,13 @@ impl Votes {
         (term, raft_term): (Term, u64),
         timeout: Duration,
     ) -> bool {
-        self.state.send_if_modified(|state| {
-            let (newest, peers) = &mut state.granted[phase as usize];
-            if state.needed.as_ref().is_none_or(|it| it.term != term) || raft_term < *newest {
-                return false;
-            }
-            if std::mem::replace(newest, raft_term) < raft_term {
-                peers.clear();
-            }
-            peers.insert(from)
-        });
+        self.add(phase, (term, raft_term), |it| it.voters.insert(from));
         let mut changes = self.state.subscribe();
         let are_enough = changes.wait_for(|state| {
-            let (newest, peers) = &state.granted[phase as usize];
-            (state.needed.as_ref())
-                .is_none_or(|it| (it.term, *newest) == (term, raft_term) && it.is_met(peers))
+            let granted = &state.granted[phase as usize];
+            (state.needed.as_ref()).is_none_or(|it| {
+                (it.term, granted.raft_term) == (term, raft_term) && it.is_met(granted)
+            })
         });
         matches!(tokio::time::timeout(timeout, are_enough).await, Ok(Ok(_)))
     }
@@ -180,6 +241,7 @@ mod tests {
             winner: Token(1),
             voter_sets: vec![(1..=5).map(Token).collect()],
             previous_leader: Some(Token(5)),
+            counts_witnesses: true,
         }));
         assert!(!pass(PreVote, 2, 7, 2).await && !votes.lacks_extra());
         assert!(!pass(PreVote, 3, 7, 2).await && votes.lacks_extra());
@@ -194,9 +256,12 @@ mod tests {
             (true, true)
         );
         assert!(pass(Vote, 5, 7, 4).await);
+        votes.add_witness(Vote, Token(5), (Term(7), 5));
+        assert!(!pass(Vote, 2, 7, 5).await, "a witness waives nothing");
+        assert!(pass(Vote, 3, 7, 5).await);
         let takes_part = [(PreVote, 8), (Vote, 7), (Vote, 7), (PreVote, 6), (Vote, 6)]
             .map(|(phase, term)| votes.take_part(phase, Term(term)).is_ok());
         assert_eq!(takes_part, [true, true, true, false, false]);
-        assert!(tokio::join!(pass(Vote, 2, 7, 5), async { votes.require(None) }).0);
+        assert!(tokio::join!(pass(Vote, 2, 7, 6), async { votes.require(None) }).0);
     }
 }

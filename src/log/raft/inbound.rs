@@ -126,8 +126,11 @@ async fn admit<'a>(
         votes.bind_to(request.term);
     }
     let may_vote = match request.rpc {
-        Rpc::PreVote(_) => votes.take_part(Phase::PreVote, request.term),
-        Rpc::Vote(_) => votes.take_part(Phase::Vote, request.term),
+        Rpc::PreVote(_)
+        | Rpc::Witness {
+            is_pre_vote: true, ..
+        } => votes.take_part(Phase::PreVote, request.term),
+        Rpc::Vote(_) | Rpc::Witness { .. } => votes.take_part(Phase::Vote, request.term),
         _ => Ok(()),
     };
     may_vote.map_err(Refusal::NotDone)?;
@@ -177,6 +180,10 @@ async fn dispatch(
             log.check_vote(last, &response);
             Ok(Response::Vote(response))
         }
+        Rpc::Witness {
+            request,
+            is_pre_vote,
+        } => log.witness(request, is_pre_vote).await,
         Rpc::Append(append) => {
             compare(log, from.token, &append, request.prev_hash).await?;
             log.renew_lease(append.vote);

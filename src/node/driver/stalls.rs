@@ -64,9 +64,15 @@ pub(crate) fn explain(stall: &Stall) -> (Phase, Missing) {
                 .to_owned(),
         },
         Stall::Confirmations => Missing {
-            remedy: "Writes resume when the chain has made --confirmations more blocks, or when a voter returns that \
-                     has not restarted.".to_owned(),
+            remedy: "Writes resume when the chain has made --confirmations more blocks, or when another voter \
+                     returns.".to_owned(),
             ..no_leader("an election by a bare majority, which a reorganisation could still remove")
+        },
+        Stall::FalseTerm(term) => Missing {
+            what: Missing::REGISTRATION,
+            expected: format!("a leader of term {term}, which the RPC endpoint showed at the registration"),
+            found: "an earlier term on the chain".to_owned(),
+            remedy: "The node registers again by itself, if it has the gas. Check its RPC endpoints.".to_owned(),
         },
         Stall::Backoff => no_leader(
             "elections that this node won without becoming leader, so it waits before it pays for another",

@@ -43,6 +43,7 @@ pub(crate) fn quorum_status(now: u64, log: &Log) -> QuorumStatus {
     QuorumStatus {
         waits_from_voters,
         lacks_extra_vote: log.lacks_extra_vote(),
+        bound_to: log.bound_to(),
         confirmed_at: log.confirmed_age_ms().and_then(|age| now.checked_sub(age)),
     }
 }
@@ -56,6 +57,7 @@ pub(crate) fn require_votes(me: Token, cluster: &Cluster, log: &Log) {
         winner: me,
         voter_sets,
         previous_leader,
+        counts_witnesses: !cluster.is_resuming() && log.feature_level() >= FeatureLevel::V6,
     };
     log.require_extra_vote(cluster.extra_vote().map(needed));
 }

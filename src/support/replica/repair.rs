@@ -1,11 +1,16 @@
-//! Connects the core's rules for a damaged log to the log.
+//! Carries out the core's decisions to restart, because of a damaged log or a false view of the chain.
 
 use crate::host::Host;
 use synod_election::{Cluster, Damage, Ended, RepairStep};
 use synod_log::Log;
 
-/// Returns the end of this incarnation once it should start again to repair its log.
+/// Returns the end of this incarnation once it should start again to repair its log, or to forget a false view.
 pub(crate) fn advance(cluster: &mut Cluster, log: &Log, host: &dyn Host) -> Option<Ended> {
+    if cluster.must_forget_false_view(|| host.affords_restart()) {
+        let why = "an RPC endpoint has shown this node an election that the chain does not have";
+        tracing::warn!("restarting, because {why}");
+        return Some(Ended::Anew(why.to_owned()));
+    }
     let has_stopped_raft = log.stop_reason().is_some();
     let damage = log.damage();
     let stopped = (has_stopped_raft && damage.is_some()).then(Default::default);

@@ -48,6 +48,12 @@ impl Model for Bounds {
             }
             if state.won(at).is_some() {
                 steps.extend(self.quorums(at, 1).map(|set| Step::Campaign(at, set)));
+                for witness in 0..self.voters {
+                    steps.extend(
+                        self.quorums(at, 0)
+                            .map(|set| Step::Witnessed(at, set, witness)),
+                    );
+                }
             }
             if state.leads_raft(at) {
                 steps.extend([Step::Open(at), Step::Close(at)]);
@@ -123,6 +129,7 @@ fn three_voters_lose_nothing() {
 fn removing_any_rule_loses_a_write() {
     for (bounds, without) in [
         (FIVE, &[Rule::ExtraVote][..]),
+        (FIVE, &[Rule::WitnessStoresTerm]),
         (FIVE, &[Rule::ExtraVoteToResume]),
         (FIVE, &[Rule::QuorumBeforeJoin]),
         (FIVE, &[Rule::NoVoteInEarlierTerm]),

@@ -13,6 +13,9 @@ pub type Set = u8;
 pub enum Rule {
     /// A winner needs one vote more than a majority, or the previous leader's vote, or a confirmed election.
     ExtraVote,
+    /// A witness gives the extra vote only once it has stored the Raft term. It may be recovering, and compares no
+    /// logs.
+    WitnessStoresTerm,
     /// A leader that resumes in a cold start always needs the extra vote.
     ExtraVoteToResume,
     /// A leader answers JOIN only after a quorum has acknowledged it since the restart.
@@ -62,6 +65,8 @@ pub enum Step {
     Round(usize, Set),
     /// If these votes need confirmations, the winner waits for them, and its election can no longer be removed.
     Campaign(usize, Set),
+    /// Wins with a bare majority of up-to-date voters, and with this witness.
+    Witnessed(usize, Set, usize),
     Commit(usize, Set),
     /// Commits the one write that the model follows. Any lost write could have been that one.
     Write(usize, Set),
@@ -243,6 +248,7 @@ impl State {
                 self.vote(bounds, at, set)?;
             }
             Step::Campaign(at, set) => self.campaign(bounds, at, set)?,
+            Step::Witnessed(at, set, witness) => self.witnessed(bounds, at, set, witness)?,
             Step::Write(at, set) => {
                 ensure(!self.has_written)?;
                 (self.has_written, self.nodes[at].log.1) = (true, true);
@@ -364,6 +370,24 @@ impl State {
         // A window does not restrict a Raft term that is sought in a later term.
         self.nodes[at].is_restricted &= term <= self.window.term;
         self.vote(bounds, at, set)
+    }
+
+    fn witnessed(&mut self, bounds: &Bounds, at: usize, set: Set, witness: usize) -> Option<()> {
+        let (me, term) = (self.nodes[at], self.won(at)?);
+        ensure(!me.leads_round && !self.is_unchallenged(at) && set >> witness & 1 == 0)?;
+        ensure(members(set).all(|it| !self.nodes[it].is_recovering))?;
+        for voter in members(set | 1 << witness).filter(|_| bounds.has(Rule::NoVoteInEarlierTerm)) {
+            ensure(std::mem::replace(&mut self.nodes[voter].voted_in, term) <= term)?;
+        }
+        self.nodes[at].is_restricted &= term <= self.window.term;
+        self.vote(bounds, at, set)?;
+        self.reach(bounds, at, witness)?;
+        let (raft_term, node) = (self.nodes[at].raft_term, &mut self.nodes[witness]);
+        ensure(node.raft_term < raft_term)?;
+        if bounds.has(Rule::WitnessStoresTerm) {
+            (node.raft_term, node.leads_raft) = (raft_term, false);
+        }
+        Some(())
     }
 
     fn vote(&mut self, bounds: &Bounds, at: usize, set: Set) -> Option<()> {

@@ -258,7 +258,7 @@ fn only_the_named_successor_gets_a_ballot_and_only_within_the_window() {
     );
     assert!(!bench.signs_for(Token(5), position(49)), "a shorter log");
     assert!(bench.signs_for(Token(5), position(50)));
-    assert!(bench.cluster.promise().is_some(), "and our ballot binds us");
+    assert_eq!(bench.cluster.promise(), None, "the leader keeps its quorum");
     let window = Settings::lan().gather_ms + Settings::lan().ok_wait_ms;
     bench.run(window - 10, |_| position(50));
     assert!(bench.signs_for(Token(5), position(50)), "the last moment");

@@ -25,6 +25,20 @@ impl Connection {
             Phase::Vote => (Rpc::Vote(request), timeout),
         };
         let response = out.send(to, rpc, timeout).await;
+        if matches!(response, Err(CallError::Refused(_))) && out.votes.counts_witnesses() {
+            let is_pre_vote = matches!(phase, Phase::PreVote);
+            let asking = out.send(
+                to,
+                Rpc::Witness {
+                    request,
+                    is_pre_vote,
+                },
+                timeout,
+            );
+            if matches!(asking.await, Ok(Response::Vote(it)) if it.vote_granted) {
+                out.votes.add_witness(phase, to, terms);
+            }
+        }
         let Response::Vote(response) = response.map_err(CallError::into_reason)? else {
             return Err(format!(
                 "token {to} sent an unexpected response to a vote request"

@@ -63,7 +63,8 @@ impl Attempts {
             || self.answers.has_older_release && has_lasted(self.majority_since, MINORITY_WAIT)
     }
 
-    /// Whether a start stops waiting. It also does so beside silent voters, if the intact ones have every committed write.
+    /// Whether a start stops waiting. It also does so beside silent voters, if the intact ones have every committed
+    /// write.
     pub(crate) fn end_start(&self) -> bool {
         self.are_futile() || has_lasted(self.overlap_since, SETTLE)
     }

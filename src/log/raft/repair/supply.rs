@@ -30,8 +30,8 @@ impl Default for Supplier {
 }
 
 impl Supplier {
-    /// `last` is the log's last entry. `read` returns its records from an index and previous hash on, and may stop after
-    /// so many bytes.
+    /// `last` is the log's last entry. `read` returns its records from an index and previous hash on, and may stop
+    /// after so many bytes.
     pub(crate) fn answer(
         &self,
         fetch: Fetch,

@@ -38,6 +38,7 @@ async fn a_node_with_entries_of_an_unconfirmed_term_gives_no_vote_in_an_earlier_
         winner: Token(2),
         voter_sets: Vec::new(),
         previous_leader: None,
+        counts_witnesses: false,
     }));
     world.name(1);
     world.count(1).await;

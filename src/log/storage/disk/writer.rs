@@ -36,6 +36,9 @@ pub(super) struct Thread {
     /// Wakes the task that replaces the thread in a simulation.
     #[cfg(all(feature = "simulation", debug_assertions))]
     pub queued: Arc<tokio::sync::Notify>,
+    /// The writer, until that task has begun. A log that is dropped at once then releases its files at once.
+    #[cfg(all(feature = "simulation", debug_assertions))]
+    unstarted: Arc<Mutex<Option<Writer>>>,
 }
 
 type Order = (WriteOp, Flushed);
@@ -53,8 +56,16 @@ impl Writer {
         let mut thread = Thread::default();
         #[cfg(all(feature = "simulation", debug_assertions))]
         if let Some(host) = crate::runtime::simulated::host() {
-            let running = self.simulate(queue, Arc::clone(&thread.queued));
-            host.spawn(Box::pin(futures_util::FutureExt::map(running, drop)));
+            *lock(&thread.unstarted) = Some(self);
+            let (slot, queued) = (
+                Arc::downgrade(&thread.unstarted),
+                Arc::clone(&thread.queued),
+            );
+            host.spawn(Box::pin(async move {
+                if let Some(writer) = slot.upgrade().and_then(|it| lock(&it).take()) {
+                    writer.simulate(queue, queued).await;
+                }
+            }));
             return Ok(thread);
         }
         let builder = std::thread::Builder::new().name("log-writer".to_owned());

@@ -24,8 +24,8 @@ const SILENT_REMEDY: &str = "Start those voters. If they are lost for good, run 
     takes a snapshot that they have not confirmed, or gives up the entries from the damage on.";
 const UNCONFIRMED_REMEDY: &str =
     "Run synod recover on this node. It then trusts that snapshot, and keeps its entries.";
-const ABANDONED: &str = "this node stops waiting for the other voters. It takes a peer's snapshot if one fits, and sets \
-    its files aside otherwise. If its status then asks for a recovery, run synod recover again";
+const ABANDONED: &str = "this node stops waiting for the other voters. It takes a peer's snapshot if one fits, and \
+    sets its files aside otherwise. If its status then asks for a recovery, run synod recover again";
 
 impl Member<'_> {
     /// Returns only if this incarnation ends.
