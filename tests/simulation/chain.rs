@@ -8,6 +8,14 @@ use synod_proof::{Checkpoint, Signature};
 use synod_replica::Anchored;
 use synod_wire::{ChainView, Term, Token};
 
+/// What a faulty RPC endpoint changes in each view.
+#[derive(Clone, Copy, Debug)]
+pub struct FalseView {
+    pub terms_ahead: u64,
+    /// `None` leaves the leader as it is.
+    pub winner: Option<Token>,
+}
+
 pub struct Chain {
     contract: RefCell<Contract>,
     block_ms: u64,
@@ -31,6 +39,8 @@ pub struct Chain {
     pub is_unreachable: Cell<bool>,
     /// The endpoints answer everything but requests for events.
     pub hides_events: Cell<bool>,
+    /// The nodes whose endpoints are faulty, also after a restart.
+    pub false_views: RefCell<BTreeMap<Token, FalseView>>,
     /// The nodes that cannot pay for an election.
     pub without_gas: RefCell<Vec<Token>>,
     /// The last election that can be taken back.
@@ -54,6 +64,7 @@ impl Chain {
             revertible: None.into(),
             is_unreachable: false.into(),
             hides_events: false.into(),
+            false_views: RefCell::default(),
             without_gas: RefCell::default(),
         }
     }
@@ -68,6 +79,19 @@ impl Chain {
             .entry(view.block.number)
             .or_insert(view)
             .clone()
+    }
+
+    /// The view that this node's endpoint gives.
+    pub fn view_of(&self, token: Token) -> ChainView {
+        let mut view = self.view();
+        if let Some(fault) = self.false_views.borrow().get(&token) {
+            view.term.0 += fault.terms_ahead;
+            let winner = fault.winner.and_then(|it| view.member(it));
+            if let Some((token, incarnation)) = winner.map(|it| (it.token, it.incarnation)) {
+                (view.leader, view.leader_incarnation) = (Some(token), incarnation);
+            }
+        }
+        view
     }
 
     pub fn last_view_before_any_election(&self) -> ChainView {

@@ -249,9 +249,13 @@ impl Client {
             key: key.clone(),
             ..Default::default()
         };
+        history.unanswered_deletes.borrow_mut().push(key.clone());
         let pb::DeleteRangeResponse {
             header, deleted, ..
         } = self.call("KV/DeleteRange", request).await?;
+        let mut unanswered = history.unanswered_deletes.borrow_mut();
+        let at = unanswered.iter().position(|it| *it == key);
+        unanswered.swap_remove(at.unwrap());
         let exists = |at| history.get(&key, at).is_some();
         Ok(self.finish("a delete", before + deleted, header, |at| {
             !exists(at) && (deleted == 0 || exists(at - 1))

@@ -1,5 +1,6 @@
 //! Damages the files of a node's log, while the node runs or while it is stopped.
 
+pub mod any_file;
 mod several_disks;
 
 pub use several_disks::{damage_several_disks, snapshot_hash};
@@ -18,6 +19,7 @@ pub enum LogFile {
     NewestSegment,
     Manifest,
     Snapshot,
+    Checksums,
     Leaves,
 }
 
@@ -25,6 +27,8 @@ pub enum LogFile {
 pub enum Damage {
     /// Flips a bit at this percentage of the used bytes, which end before the trailing zeros.
     Flip(u64),
+    /// Overwrites up to 512 bytes with zeros, between these percentages of the used bytes.
+    Zeros(u64, u64),
     /// Removes this many used bytes from the end.
     Cut(u64),
     Delete,
@@ -37,6 +41,7 @@ const HEADER_LEN: u64 = 88;
 pub struct StoredEntry {
     /// Counted from 1.
     pub index: u64,
+    hash: [u8; 32],
     file: String,
     bytes: Range<u64>,
     /// A later write follows it in its file, so damage to it cannot pass for a torn write.
@@ -59,7 +64,7 @@ impl World {
     ///
     /// The disk may count as a lost one, and the damage may stay unnoticed until the next start. So this is within
     /// the fault model only while all other disks are complete: none is damaged, stale or still being refilled. It lasts
-    /// until [`Self::until_repaired`] returns. A cold start before that needs at least four voters, or an owner.
+    /// until [`Self::until_repaired`] returns.
     pub fn damage(&self, token: Token, file: LogFile, damage: Damage) -> bool {
         self.disk(token).damage(file, damage)
     }
@@ -107,6 +112,7 @@ impl Disk {
                 };
                 all.push(StoredEntry {
                     index: index + 1,
+                    hash: *head[48..].first_chunk().unwrap(),
                     file: name.clone(),
                     bytes: at..end,
                     is_followed: false,
@@ -156,6 +162,10 @@ impl Disk {
                 let at = last as u64 * percent / 100;
                 file.put(at, &[bytes[at as usize] ^ 1])
             }
+            Damage::Zeros(from, to) => {
+                let [from, to] = [from, to].map(|it| last as u64 * it / 100);
+                file.put(from, &vec![0; (to - from).min(512) as usize])
+            }
             Damage::Cut(len) => file.set_len((last as u64 + 1).saturating_sub(len)),
             Damage::Delete => self.remove(&name).and_then(|()| self.sync()),
         };
@@ -170,6 +180,7 @@ impl Disk {
             LogFile::NewestSegment => names.rfind(|it| it.starts_with("segment.")),
             LogFile::Manifest => names.find(|it| it == "log.redb"),
             LogFile::Snapshot => names.rfind(|it| it == "snapshot" || it == "snapshot.v3"),
+            LogFile::Checksums => names.find(|it| it == "checksums"),
             LogFile::Leaves => names.find(|it| it == "leaves"),
         }
     }

@@ -1,6 +1,7 @@
 //! The faults of random runs. Each ends by itself or with the owners' help, and together they stay within the fault
 //! model of SECURITY.md.
 
+use crate::chain;
 use crate::damage::{Damage, LogFile, damage_several_disks};
 use crate::owner::{self, lacks_snapshot_witnesses, lacks_stale_vote};
 use crate::scheduler::{Process, chance, now_ms, pick, random, sleep_ms};
@@ -31,6 +32,7 @@ pub enum Fault {
     DamagedDisks,
     UnreachableChain,
     RpcLoss,
+    FalseView,
     MoveLeader,
     CleanRestart,
     CleanBlackout,
@@ -46,7 +48,13 @@ pub const DISTURBANCES: [Fault; 11] = [
     MoveLeader, Loss, Delay, Jitter, Partition, OneWayCut, Pause, Hiccups, SlowDisk, SlowDisks,
     ClockStep,
 ];
-pub const CHAIN_FAULTS: [Fault; 4] = [UnreachableChain, RpcLoss, HaltedChain, Reorganisation];
+pub const CHAIN_FAULTS: [Fault; 5] = [
+    UnreachableChain,
+    RpcLoss,
+    HaltedChain,
+    Reorganisation,
+    FalseView,
+];
 /// These start or stop processes.
 pub const RESTARTS: [Fault; 12] = [
     DamagedDisks,
@@ -96,6 +104,7 @@ impl Fault {
                 )
                 .await
             }
+            FalseView => mislead(world, victim, ms).await,
             HaltedChain => set_for(&world.chain.is_halted, true, ms).await,
             ClockStep => set_for(&process.clock_offset_ms, pick(&CLOCK_STEPS_MS), ms).await,
             Partition | OneWayCut => {
@@ -206,6 +215,18 @@ async fn reorganise(world: &World, ms: u64) {
         chain.revertible.set(None);
     }
     chain.reorganise();
+}
+
+/// Shows one node a later term or another winner.
+async fn mislead(world: &World, victim: Token, ms: u64) {
+    let fault = chain::FalseView {
+        terms_ahead: pick(&[0, 1, 3, 10]),
+        winner: chance(50).then(|| pick(&world.tokens())),
+    };
+    tracing::info!("{fault:?}");
+    world.chain.false_views.borrow_mut().insert(victim, fault);
+    sleep_ms(ms).await;
+    world.chain.false_views.take();
 }
 
 async fn lose_rpc(world: &World, tokens: &[Token], ms: u64) {

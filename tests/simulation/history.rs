@@ -10,11 +10,11 @@ use crate::world::world;
 use bytes::Bytes;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::RangeInclusive;
+use std::ops::{Range, RangeInclusive};
 use std::rc::Rc;
 use std::time::Duration;
 use synod_etcd::pb::KeyValue;
-use synod_kv::{KeyRange, WatchCursor};
+use synod_kv::{KeyRange, Kv, WatchCursor};
 
 /// A longer time without a commit counts as an outage.
 const OUTAGE_MS: u64 = 700;
@@ -46,6 +46,10 @@ pub struct History {
     deleted_at_ms: RefCell<BTreeMap<Bytes, u64>>,
     /// Values that have been sent, and neither applied nor refused. No two writes have the same value.
     pending: RefCell<BTreeSet<Bytes>>,
+    /// The key of each delete that has been sent, and may still be applied.
+    pub unanswered_deletes: RefCell<Vec<Bytes>>,
+    /// The scenario gives up acknowledged writes in a recovery.
+    pub accepts_loss: Cell<bool>,
     issued: Cell<u64>,
     /// The highest revision of a finished operation.
     pub acknowledged: Cell<i64>,
@@ -65,16 +69,9 @@ pub async fn observe(replica: Rc<Replica>) {
             .history
             .compacted
             .update(|it| it.max(kv.compacted_revision()));
-        // A recovery compacts at once the puts that it commits, so only the keys show those.
         let unseen = world.history.revision() + 1..kv.compacted_revision();
-        if cursor.next_revision < unseen.end {
-            let keys = kv
-                .range(&synod_kv::RangeRequest::new(KeyRange::prefix("")))
-                .unwrap()
-                .kvs;
-            for key in keys.iter().filter(|it| unseen.contains(&it.mod_revision)) {
-                world.history.record(vec![convert(key)]);
-            }
+        if !unseen.is_empty() && cursor.next_revision < unseen.end {
+            world.history.record_compacted(&kv, unseen);
         }
         cursor.next_revision = cursor.next_revision.max(kv.compacted_revision());
         while cursor.next_revision <= kv.revision() {
@@ -157,6 +154,33 @@ impl History {
         if gap_ms < OUTAGE_MS {
             self.available_ms.update(|ms| ms + gap_ms);
         }
+    }
+
+    /// A cold start or a recovery compacts at once the writes that it commits, so only the keys show those.
+    fn record_compacted(&self, kv: &Kv, unseen: Range<i64>) {
+        let mut request = synod_kv::RangeRequest::new(KeyRange::prefix(""));
+        request.revision = unseen.end;
+        let keys = kv.range(&request).unwrap().kvs;
+        for key in keys.iter().filter(|it| unseen.contains(&it.mod_revision)) {
+            self.record(vec![convert(key)]);
+        }
+        let may_be_deleted =
+            |it: &KeyValue| it.lease != 0 || self.unanswered_deletes.borrow().contains(&it.key);
+        let mut deleted = self.all_at(unseen.end);
+        deleted.retain(|it| keys.iter().all(|found| found.key != it.key) && may_be_deleted(it));
+        for it in &mut deleted {
+            (it.version, it.mod_revision) = (0, unseen.end - 1);
+        }
+        if !deleted.is_empty() {
+            self.record(deleted);
+        }
+        // The new revisions cannot collide with lost ones, and a key may be overwritten before anybody reads it.
+        let is_complete = keys.iter().map(convert).eq(self.all_at(unseen.end));
+        self.require(
+            is_complete || self.accepts_loss.get(),
+            Property::Agreement,
+            || format!("writes before revision {} are lost", unseen.end),
+        );
     }
 
     pub fn new_value(&self, len: usize) -> Bytes {

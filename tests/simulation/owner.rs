@@ -33,15 +33,16 @@ pub async fn attend(
     // The owners first bring back every node, because a recovery discards what only unreachable nodes have.
     let _undisturbed = world.disturbances.write().await;
     if timeout(STEP_TIMEOUT, healing()).await.is_err() && is_stuck() {
-        world.owner_recoveries.update(|count| count + 1);
         recover(world, victim).await;
     }
     healing().await;
 }
 
 /// Takes the steps under "Recover" in docs/backup.md, beginning with the victim's owner.
-async fn recover(world: &World, victim: Token) {
+pub async fn recover(world: &World, victim: Token) {
     tracing::info!("the owners recover the cluster");
+    world.owner_recoveries.update(|count| count + 1);
+    end_waiting_repairs(world).await;
     if lacks_snapshot_witnesses(world) {
         for (token, disk) in world.shut_down_all().await {
             world.start(token, disk);
@@ -63,6 +64,17 @@ async fn recover(world: &World, victim: Token) {
     }
 }
 
+/// A recovery would do without the nodes that still wait for a repair. One may supply the next, so they go in turn.
+async fn end_waiting_repairs(world: &World) {
+    for _ in world.tokens() {
+        let repairing = world.repairing.borrow().clone();
+        let mut running = repairing.values().filter(|(process, _)| !process.is_dead());
+        if running.any(|(_, repair)| repair.abandon()) {
+            sleep_ms(15_000).await;
+        }
+    }
+}
+
 /// Whether a majority has restarted, and a node reports that the cold start lacks the vote of a disk that it knows to be
 /// stale. docs/how-it-works.md lists that among the faults that need an owner.
 pub fn lacks_stale_vote(world: &World, victim: Token) -> bool {
@@ -80,6 +92,11 @@ pub fn lacks_stale_vote(world: &World, victim: Token) -> bool {
 /// Whether a majority needs a snapshot that too few nodes can confirm. SECURITY.md lists that as a limit, and
 /// `scenarios::limits` shows it.
 pub fn lacks_snapshot_witnesses(world: &World) -> bool {
+    2 * need_snapshot(world) > world.tokens().len()
+}
+
+/// The number of running nodes that lack entries which the leader has compacted.
+pub fn need_snapshot(world: &World) -> usize {
     let status = |token| Some(world.replica(token)?.store.status());
     let begins = status(world.leader()).map_or(0, |it| it.begins);
     let behind = world
@@ -87,5 +104,5 @@ pub fn lacks_snapshot_witnesses(world: &World) -> bool {
         .into_iter()
         .filter_map(status)
         .filter(|it| it.appended + 1 < begins);
-    2 * behind.count() > world.tokens().len()
+    behind.count()
 }

@@ -34,12 +34,14 @@ struct Node {
     is_slow: bool,
     has_wrong_clock: bool,
     has_bad_disk: bool,
+    has_false_view: bool,
 }
 
 impl Node {
     fn is_healthy(&self) -> bool {
         self.incarnation.is_some()
             && !(self.is_paused || self.is_slow || self.has_wrong_clock || self.has_bad_disk)
+            && !self.has_false_view
     }
 }
 
@@ -57,6 +59,7 @@ fn faults(world: &World) -> Faults {
             is_slow: process.disk_latency_ms.get() > HEALTHY_DISK_MS,
             has_wrong_clock: process.clock_offset_ms.get() != 0,
             has_bad_disk: world.bad_disks.borrow().contains(&token),
+            has_false_view: world.chain.false_views.borrow().contains_key(&token),
         }
     };
     let network = &world.network;

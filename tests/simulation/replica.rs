@@ -117,7 +117,7 @@ pub async fn run(token: Token, process: Rc<Process>, disk: Arc<Disk>) {
     disk.marks.lock().unwrap().is_founding |= world.chain.view().elected_block == 0;
     let key = session.public();
     let (incarnation, _) = world.chain.mine().await.register(now_ms(), token, key);
-    let (peer, mut view) = (Peer { token, incarnation }, world.chain.view());
+    let (peer, mut view) = (Peer { token, incarnation }, world.chain.view_of(token));
     let (epoch, machine) = (Instant::now(), Machine::new(disk.clone(), &view));
     let fence = Arc::new(Fence::since(token, epoch.into_std()));
     let (links, registered) = (Arc::new(Links(peer.into(), machine.clone())), view.clone());
@@ -219,7 +219,7 @@ async fn repair(
             repair.follow(view);
             sleep_ms(500).await;
             if machine.reaches_chain() {
-                *view = world.chain.view();
+                *view = world.chain.view_of(token);
             }
         }
     };
@@ -238,8 +238,7 @@ fn exit(replica: &Replica, ended: Ended) {
     tracing::info!("{ended:?}");
     // The node starts again. It sets a diverged log aside, and repairs a damaged one.
     if matches!(ended, Ended::Anew(_)) {
-        let repairs = replica.status().repair.is_some() && !replica.store.needs_rebuild();
-        let disk = repairs.then(|| replica.machine.disk.image());
+        let disk = (!replica.store.needs_rebuild()).then(|| replica.machine.disk.image());
         world().start(replica.peer.token, disk.unwrap_or_default());
     }
     replica.machine.state().ended = Some(ended);
@@ -251,6 +250,7 @@ fn identity(replica: &Replica, view: &ChainView, restarted: bool) -> Identity {
     let mut marks = replica.machine.disk.marks.lock().unwrap();
     let had_log = restarted && replica.peer.incarnation.0 > 1 && !marks.is_founding;
     marks.is_refilling |= had_log && held == LogPosition::default();
+    let is_lost = marks.is_refilling || replica.machine.disk.has(RESTORED_MARKER);
     Identity {
         token: replica.peer.token,
         incarnation: replica.peer.incarnation,
@@ -259,7 +259,7 @@ fn identity(replica: &Replica, view: &ChainView, restarted: bool) -> Identity {
         founder: marks.is_founding,
         session: replica.session.clone(),
         domain: DOMAIN,
-        lost: marks.is_refilling || replica.machine.disk.has(RESTORED_MARKER),
+        lost: is_lost && !world().hides_damage.get(),
         nonce: *replica.process.random_bytes().first_chunk().unwrap(),
         http: String::new(),
         held,

@@ -4,6 +4,7 @@ mod anchors;
 mod availability;
 mod compromised;
 mod expiry;
+mod false_views;
 mod hand_over;
 mod history;
 mod leases;

@@ -5,6 +5,7 @@ use crate::scheduler::{Process, chance, now_ms, pick, random, sleep_ms, spawn};
 use crate::workload::{churn, every, late_renewal, lease_holder, operation, watcher};
 use crate::world::{Config, Outcome, World, simulate, simulate_bootstrap};
 use futures_util::future::join_all;
+use std::panic::RefUnwindSafe;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 use synod_etcd::Retention;
@@ -61,7 +62,7 @@ fn limit_for_reorganisations(world: &World, restarts: &mut Vec<Fault>) {
 }
 
 /// The `focus` faults are always among the chosen ones. Each comes first, and is three times as likely as another.
-/// Damage on several disks has its own search.
+/// Damage on several disks and false views have their own searches.
 async fn scenario(world: &World, faults_ms: u64, focus: &[Fault]) {
     every(150, operation);
     spawn(crate::progress::monitor());
@@ -81,7 +82,7 @@ async fn scenario(world: &World, faults_ms: u64, focus: &[Fault]) {
                 if focus.contains(it) {
                     3
                 } else {
-                    (*it != Fault::DamagedDisks && chance(40)).into()
+                    (![Fault::DamagedDisks, Fault::FalseView].contains(it) && chance(40)).into()
                 }
             ]
         };
@@ -109,6 +110,9 @@ async fn scenario(world: &World, faults_ms: u64, focus: &[Fault]) {
         inject(restarts, 15_000)
     );
     world.until_ready().await;
+    if focus.contains(&Fault::FalseView) && world.config.fast_elections {
+        world.until_window_opens().await;
+    }
     world
         .until("a lease has ended", async || {
             lease_holder(2, 0).await.is_some()
@@ -147,7 +151,7 @@ pub fn selected() -> std::ops::Range<u64> {
 
 #[test]
 fn random_faults_violate_no_property() {
-    search(&[]);
+    search(|seed| run(seed, FAULTS_MS, &[]));
 }
 
 #[test]
@@ -159,15 +163,28 @@ fn a_voter_that_needs_a_snapshot_does_not_hasten_a_membership() {
 #[test]
 #[ignore = ".ci/full soak"]
 fn random_damage_on_several_disks_violates_no_property() {
-    search(&[Fault::DamagedDisks, Fault::Reorganisation]);
+    search(|seed| {
+        run(
+            seed,
+            FAULTS_MS,
+            &[Fault::DamagedDisks, Fault::Reorganisation],
+        )
+    });
 }
 
-fn search(focus: &'static [Fault]) {
+#[test]
+#[ignore = ".ci/full soak"]
+fn random_false_views_violate_no_property() {
+    search(|seed| run(seed, FAULTS_MS, &[Fault::FalseView, Fault::PowerLoss]));
+}
+
+/// Runs the selected seeds, and fails at the end if any had a violation.
+pub fn search(run: impl Fn(u64) -> Outcome + RefUnwindSafe) {
     let (began, mut hours, mut failed) = (Instant::now(), 0.0, Vec::new());
     let (seeds, mut recovered) = (selected(), Vec::new());
     println!("searching SIMULATION_SEEDS={seeds:?}");
     for seed in seeds.clone() {
-        let violation = std::panic::catch_unwind(|| run(seed, FAULTS_MS, focus)).map(|outcome| {
+        let violation = std::panic::catch_unwind(|| run(seed)).map(|outcome| {
             hours += outcome.elapsed_ms as f64 / 3.6e6;
             recovered.extend((outcome.owner_recoveries > 0).then_some(seed));
             outcome.violation

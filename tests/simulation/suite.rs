@@ -21,6 +21,7 @@ mod network;
 #[cfg(debug_assertions)]
 mod owner;
 #[cfg(debug_assertions)]
+mod power_cuts;
 mod progress;
 #[cfg(debug_assertions)]
 mod replica;

@@ -132,6 +132,8 @@ pub struct World {
     pub bad_disks: RefCell<BTreeSet<Token>>,
     /// Each random fault of the network, the machines or the chain holds this for reading. The owners exclude them.
     pub disturbances: tokio::sync::RwLock<()>,
+    /// A planted fault: nodes do not tell the election core that damage has cost them entries.
+    pub hides_damage: Cell<bool>,
     /// How often the owners had to recover the cluster.
     pub owner_recoveries: Cell<u64>,
     /// The nodes that have been started and not removed.
@@ -194,6 +196,7 @@ pub fn simulate_bootstrap(
             level: config.level.into(),
             bad_disks: RefCell::default(),
             disturbances: tokio::sync::RwLock::default(),
+            hides_damage: Cell::default(),
             owner_recoveries: Cell::default(),
             members: RefCell::default(),
             config,

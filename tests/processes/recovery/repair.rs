@@ -143,16 +143,20 @@ async fn a_start_waits_for_a_good_copy_until_a_peer_brings_it_or_the_owner_gives
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cold_start_of_three_names_a_node_without_its_vote_and_needs_only_its_owner() -> Result<()>
-{
+async fn a_cold_start_of_three_needs_an_owner_only_beside_two_damaged_disks() -> Result<()> {
     let _turn = turn().await;
     let mut world = World::led_with(&SHIPPED).await?;
     let value = count(&world, world.leader(SOON).await?, 20).await?;
     world.all_count(value, SOON).await?;
-    restart_all(&mut world, |world| {
-        flip(&log_of(world, 1).join("log.redb"), 0)
-    })
-    .await?;
+    let damage = |world: &World, id| flip(&log_of(world, id).join("log.redb"), 0);
+    restart_all(&mut world, |world| damage(world, 2)).await?;
+    world.all_count(value, SOON).await?;
+    let has_caught_up = async || {
+        ensure!(!log_of(&world, 2).join("restored").exists());
+        Ok(())
+    };
+    eventually(SOON, "the repair", has_caught_up).await?;
+    restart_all(&mut world, |world| damage(world, 1).and(damage(world, 3))).await?;
     waits_for_its_owner(&world, 1, "lost its log").await?;
     lists(&world, 1, "log_damaged").await?;
     lists(&world, 2, "member_damaged").await?;

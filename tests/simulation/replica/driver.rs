@@ -128,7 +128,8 @@ impl Driver {
         if !machine.reaches_chain() {
             return self.controller.handle(Event::ChainSilent);
         }
-        let (chain, view) = (&world.chain, machine.reported(world.chain.view()));
+        let chain = &world.chain;
+        let view = machine.reported(chain.view_of(self.replica.peer.token));
         machine.state().anchor_read = Some((view.block.hash, chain.anchor.get()));
         if self.reorganisations != chain.reorganisations.get() {
             self.reorganisations = chain.reorganisations.get();

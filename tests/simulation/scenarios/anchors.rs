@@ -41,6 +41,7 @@ fn disks_below_the_anchor_need_owners_and_the_recovery_is_anchored_at_once() {
             state.is_some_and(|it| it.conflict && it.check == AnchorCheck::Short(lost.size))
         };
         world.until("the conflict is reported", is_short).await;
+        world.history.accepts_loss.set(true);
         needs_owners(world, &nodes).await;
         assert_eq!(restarts(world, nodes[0]).1, 1);
         let is_anchored = async || world.chain.anchor.get().unwrap().recovery_term > lost.term;

@@ -1,6 +1,6 @@
 //! Planned changes of the leader fail no request, and need no owner.
 
-use super::passes;
+use super::{longest_pause_ms, passes};
 use crate::client::Client;
 use crate::replica::Input;
 use crate::scheduler::{now_ms, sleep_ms};
@@ -63,6 +63,28 @@ fn a_move_and_a_preemption_fail_no_request_while_blocks_have_stopped() {
             world.verify().await;
         },
     );
+}
+
+#[test]
+#[ignore = ".ci/full soak"]
+fn a_move_through_a_halted_chain_pauses_writes_no_longer_than_a_failover() {
+    let config = Config {
+        confirmations: 12,
+        ..Config::shipped()
+    };
+    passes(config, async |world| {
+        world.power_off(Token(1));
+        sleep_ms(3_000).await;
+        let term = world.chain.view().term;
+        world.chain.is_halted.set(true);
+        world.replica(Token(3)).unwrap().move_leader(Token(2));
+        let pause_ms = longest_pause_ms(Token(2), 25_000).await;
+        assert!((1_000..5_500).contains(&pause_ms), "{pause_ms} ms");
+        assert_eq!(world.chain.view().term, term);
+        world.chain.is_halted.set(false);
+        assert!(longest_pause_ms(Token(2), 10_000).await < 5_500);
+        world.verify().await;
+    });
 }
 
 #[test]

@@ -5,7 +5,7 @@ use super::{passes, violates};
 use crate::client::Client;
 use crate::damage::{Damage, LogFile};
 use crate::faults::power_cycle;
-use crate::history::Property::{Agreement, Linearizability, Progress};
+use crate::history::Property::{Agreement, Progress};
 use crate::owner::{self, lacks_snapshot_witnesses, lacks_stale_vote};
 use crate::replica::Input;
 use crate::scheduler::sleep_ms;
@@ -55,7 +55,7 @@ pub fn recover() {
 
 #[test]
 fn a_recovery_discards_what_only_the_lost_disks_held() {
-    violates(Linearizability, Config::deployed(), async |world| {
+    violates(Agreement, Config::deployed(), async |world| {
         recover();
         one_stale_disk(world).await;
     });
@@ -198,9 +198,11 @@ fn the_owners_recover_three_voters_that_cannot_confirm_a_snapshot() {
 
 #[test]
 #[ignore = ".ci/full soak"]
-fn the_owners_recover_three_voters_that_restart_with_one_damaged_disk() {
+fn the_owners_recover_three_voters_that_restart_with_two_damaged_disks() {
     passes(Config::deployed(), async |world| {
-        assert!(world.damage(Token(1), LogFile::Manifest, Damage::Delete));
+        for node in [1, 2] {
+            assert!(world.damage(Token(node), LogFile::Manifest, Damage::Delete));
+        }
         power_cycle(world, &world.tokens(), 0).await;
         owners_recover(world, || lacks_stale_vote(world, Token(1))).await;
     });

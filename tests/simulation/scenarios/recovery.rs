@@ -252,6 +252,7 @@ mod slow {
                 world.power_off(*node);
                 world.start(*node, copy);
             }
+            world.history.accepts_loss.set(true);
             needs_owners(world, &nodes[..2]).await;
             world.until_ready().await;
             let is_short = |it: &Notice| matches!(it, Notice::Lost(Loss::Short { .. }));

@@ -271,7 +271,7 @@ fn no_window_opens_in_a_term_that_a_reorganisation_has_brought_back() {
 
 #[test]
 #[ignore = ".ci/full soak"]
-fn a_false_term_far_ahead_causes_no_recording() {
+fn a_false_term_far_ahead_causes_restarts_and_no_recording() {
     passes(without_rules(voters(5)), async |world| {
         world.power_off(Token(1));
         begin_a_term_without_a_window(world).await;
@@ -279,8 +279,12 @@ fn a_false_term_far_ahead_causes_no_recording() {
         let term = world.chain.view().term;
         name_briefly(world, Token(4), 1_000).await;
         world.network.heal();
-        sleep_ms(30_000).await;
+        sleep_ms(25_000).await;
         assert_eq!(world.chain.view().term, term);
+        // The nodes restart in turn, and the leader hands over once.
+        world.until_window_opens().await;
+        assert_eq!(world.chain.view().term.0, term.0 + 1);
+        assert_eq!(restarts(world, world.leader()), (0, 0));
     });
 }
 
@@ -290,7 +294,7 @@ fn a_second_winner_of_a_term_ends_its_window() {
     a_removed_winner_ends_all_windows(0, true);
 }
 
-fn a_follower_that_alone_saw_a_removed_winner_gets_a_new_term(winner: Token, terms_ahead: u64) {
+fn a_follower_that_alone_saw_a_removed_winner_restarts(winner: Token, terms_ahead: u64) {
     passes(voters(5), async move |world| {
         world.power_off(Token(1));
         begin_a_term_without_a_window(world).await;
@@ -301,22 +305,21 @@ fn a_follower_that_alone_saw_a_removed_winner_gets_a_new_term(winner: Token, ter
         others.iter().for_each(|it| it.set_blind(false));
         world.network.heal();
         let term = world.chain.view().term;
-        sleep_ms(600_000).await;
         world.until_window_opens().await;
-        assert_eq!(world.chain.view().term.0, term.0 + 1);
+        assert_eq!(world.chain.view().term, term);
     });
 }
 
 #[test]
 #[ignore = ".ci/full soak"]
-fn a_follower_that_alone_saw_two_winners_gets_a_new_term() {
-    a_follower_that_alone_saw_a_removed_winner_gets_a_new_term(Token(1), 0);
+fn a_follower_that_alone_saw_two_winners_joins_a_window_again() {
+    a_follower_that_alone_saw_a_removed_winner_restarts(Token(1), 0);
 }
 
 #[test]
 #[ignore = ".ci/full soak"]
-fn a_follower_that_alone_saw_a_later_term_gets_a_new_term() {
-    a_follower_that_alone_saw_a_removed_winner_gets_a_new_term(Token(4), 1);
+fn a_follower_that_alone_saw_a_later_term_joins_a_window_again() {
+    a_follower_that_alone_saw_a_removed_winner_restarts(Token(4), 1);
 }
 
 #[test]
@@ -418,6 +421,38 @@ fn a_fourth_voter_ends_the_wait_and_a_hand_over_needs_none() {
         assert!(longest_pause_ms(Token(2), 6_000).await < 4_000);
         assert_eq!(world.leader(), Token(3));
     });
+}
+
+#[test]
+#[ignore = ".ci/full soak"]
+fn a_restarted_voter_ends_the_wait_from_level_6_on() {
+    for (nodes, level) in [
+        (3, FeatureLevel::V6),
+        (5, FeatureLevel::V6),
+        (5, FeatureLevel::V5),
+    ] {
+        passes(
+            Config {
+                level,
+                ..on_chain(nodes)
+            },
+            async move |world| {
+                let restarted = &world.by_role()[..nodes as usize / 2];
+                // The leader's log is the longest.
+                let leader = restarted[0];
+                world.network.isolate(&[leader]);
+                crate::scheduler::spawn(async move {
+                    drop(Client::at(leader).put("ahead", 8, 0).await)
+                });
+                sleep_ms(50).await;
+                crate::faults::power_cycle(world, restarted, 0).await;
+                world.network.heal();
+                let pause_ms = longest_pause_ms(Token(1), 20_000).await;
+                assert_eq!(pause_ms < 6_000, level == FeatureLevel::V6, "{pause_ms} ms");
+                world.verify().await;
+            },
+        );
+    }
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! A node's files are damaged. Here no peer supplies the bytes, or the node has lost their hash.
 
+mod cold_start;
 mod in_place;
 
 use super::passes;
@@ -7,7 +8,7 @@ use super::recovery::{needs_owners, restarts};
 use crate::client::Client;
 use crate::damage::Damage::{Cut, Delete, Flip};
 use crate::damage::EntryDamage;
-use crate::damage::LogFile::{Leaves, Manifest, NewestSegment, Segment, Snapshot};
+use crate::damage::LogFile::{Checksums, Leaves, Manifest, NewestSegment, Segment, Snapshot};
 use crate::faults::power_cycle;
 use crate::scheduler::{now_ms, sleep_ms, spawn};
 use crate::world::{Config, World};
@@ -196,9 +197,9 @@ fn a_follower_repairs_each_kind_of_damage_that_its_start_or_its_scrub_finds() {
             world.until_repaired(node).await;
             world.verify().await;
             let log = &world.replica(node).unwrap().store;
-            // A start cannot do without its manifest, the end of its log or the hash of its snapshot.
+            // A start cannot do without its manifest or the end of its log.
             let is_lost =
-                !is_running && !matches!((file, damage), (NewestSegment | Snapshot, Flip(_)));
+                !is_running && !matches!((file, damage), (NewestSegment, Flip(_)) | (Snapshot, _));
             assert_eq!(
                 (
                     log.repaired_damage().is_some(),

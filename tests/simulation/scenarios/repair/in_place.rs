@@ -157,8 +157,8 @@ fn a_lost_disk_supplies_the_entries_that_it_has_set_aside() {
         damage_entries(world, damaged, base, 10..11, Wipe);
         power_cycle(world, &[lost, damaged], 0).await;
         world.start(lagging, behind);
-        needs_owners(world, &[lost]).await;
         world.verify().await;
+        assert_eq!(restarts(world, lost), (1, 0));
     });
 }
 
