@@ -208,12 +208,8 @@ impl Replica {
         if !own.has_majority(states, |_| true) {
             return Err(no_majority());
         }
-        let highest = states
-            .iter()
-            .map(|it| it.promised)
-            .fold(own.promised, Ord::max);
         let ballot = Ballot {
-            round: highest.round + 1,
+            round: own.highest_promise(states).round + 1,
             id: own.me.id,
         };
         let position = own.position();
@@ -285,7 +281,13 @@ impl Replica {
                 .iter()
                 .any(|it| it.me == member && has_copied(it, &own))
         };
-        if !is_ready(&gather(&own, push, MAJORITY_TIMEOUT, is_ready).await) {
+        let states = gather(&own, push, MAJORITY_TIMEOUT, is_ready).await;
+        if !is_ready(&states) {
+            // A newcomer that has promised a failed candidate's higher ballot ignores this primary. Adopting that ballot
+            // makes the next attempt elect a primary with a higher one.
+            let highest = own.highest_promise(&states);
+            self.change(move |it| it.promise(highest, own.position()))
+                .await?;
             return Err(io::Error::other("the new replica has not copied the chain"));
         }
         if replaced.is_some() {

@@ -68,6 +68,12 @@ impl State {
         self.members.list.iter().any(|it| it.id == self.me.id)
     }
 
+    /// The highest ballot that this replica or one of the `replies` has promised.
+    pub(super) fn highest_promise(&self, replies: &[Self]) -> Ballot {
+        let promises = replies.iter().map(|it| it.promised);
+        promises.fold(self.promised, Ord::max)
+    }
+
     /// Whether the `replies` that `counts` accepts come from a majority of this replica's members.
     pub(super) fn has_majority(&self, replies: &[Self], counts: impl Fn(&Self) -> bool) -> bool {
         let has_replied = |it: &&Member| {

@@ -148,3 +148,25 @@ async fn a_new_machine_replaces_a_member_only_while_that_is_down() {
     one.stop().await;
     assert!(two.has(&block).await);
 }
+
+#[tokio::test]
+async fn a_newcomer_joins_although_it_has_promised_a_failed_candidate() {
+    let [one, ..] = &three().await;
+    let newcomer = Machine::new(4).await;
+    let ballot = json!({ "round": 9, "id": 1 });
+    let position = json!({ "accepted": ballot, "members_version": 1, "block": 0 });
+    let (to, path) = (newcomer.address, door_path(&KEY));
+    let (_, _, state) = exchange(
+        to,
+        &format!("POST {path}/replica HTTP/1.1\r\nHost: {to}"),
+        &json!({ "Promise": [ballot, position] }).to_string(),
+    )
+    .await;
+    assert_eq!(state["promised"], ballot);
+
+    let block = one.mine().await.unwrap();
+    let first = newcomer.join(one).await;
+    assert!(matches!(first, Err(JoinError::Unavailable(_))));
+    newcomer.join(one).await.unwrap();
+    assert!(newcomer.has(&block).await);
+}
