@@ -13,8 +13,8 @@ use synod_wire::Term;
 const RECOVERING_WAIT_MS: u64 = 10_000;
 /// Any other node waits longer, because a recording may reach its term.
 const VOTER_WAIT_MS: u64 = 30_000;
-/// Each hand-over costs an election, and the successor may be unable to win.
-const HAND_OVER_EVERY_MS: u64 = 600_000;
+/// The pause between hand-overs doubles up to this. Each may cost an election, and the successor may be unable to win.
+const HAND_OVER_PAUSE_MAX_MS: u64 = 600_000;
 
 #[derive(Default)]
 pub(crate) struct FalseView {
@@ -23,6 +23,7 @@ pub(crate) struct FalseView {
     /// Since when the others have been a quorum.
     spare: Option<Progress>,
     hand_over_due: u64,
+    hand_over_pause_ms: u64,
 }
 
 impl Cluster {
@@ -86,7 +87,10 @@ impl Cluster {
                 && self.leadership.transfer.keeps_up(view, *token)
         });
         if let Some(decision) = view.next_term().zip(successor.map(|(token, _)| token)) {
-            self.false_view.hand_over_due = view.now + HAND_OVER_EVERY_MS;
+            let it = &mut self.false_view;
+            it.hand_over_pause_ms =
+                (2 * it.hand_over_pause_ms).clamp(VOTER_WAIT_MS, HAND_OVER_PAUSE_MAX_MS);
+            it.hand_over_due = view.now + it.hand_over_pause_ms;
             self.hand_over(Some(decision));
         }
     }

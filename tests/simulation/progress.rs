@@ -162,7 +162,7 @@ pub async fn monitor() {
             && !known
                 .nodes
                 .iter()
-                .any(|it| it.is_slow || it.has_wrong_clock);
+                .any(|it| it.is_slow || it.has_wrong_clock || it.has_false_view);
         let stalled_ms = now - last_commit;
         let has_stopped = has_worked && is_clean && stalled_ms > 5 * config.timing.fail_ms;
         history.require(
