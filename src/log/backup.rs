@@ -51,7 +51,6 @@ impl Backup {
     }
 
     /// The term of that entry.
-    #[doc(hidden)]
     pub fn term(&self) -> Term {
         self.view.log.term.as_ref().map_or(Term(0), |it| it.term)
     }

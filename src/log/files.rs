@@ -63,7 +63,6 @@ impl Files {
     }
 
     /// As [`Self::open`], but it accepts a damaged log. Call [`Self::repair`] before [`Self::start`].
-    #[doc(hidden)]
     pub async fn open_or_repair(
         dir: PathBuf,
         cluster: ClusterId,
@@ -93,7 +92,6 @@ impl Files {
 
     /// As [`Self::open_or_repair`], on a simulated disk.
     #[cfg(all(feature = "simulation", debug_assertions))]
-    #[doc(hidden)]
     pub fn simulated(
         folder: Arc<dyn crate::storage::folder::Folder>,
         settings: &Settings,
@@ -131,7 +129,6 @@ impl Files {
     }
 
     /// `None` unless the log needs bytes from the other members before it can start.
-    #[doc(hidden)]
     pub fn pending_repair(&self) -> Option<Arc<PendingRepair>> {
         match &self.content {
             Content::Checked(..) => None,
@@ -141,7 +138,6 @@ impl Files {
 
     /// Carries out the [`Self::pending_repair`]. If the log may lack entries afterwards, the directory has a
     /// [`crate::RESTORED_MARKER`].
-    #[doc(hidden)]
     pub fn repair(mut self, transport: &dyn Transport) -> BoxFuture<'_, Result<Self, OpenError>> {
         Box::pin(async move {
             if let Content::Damaged(repair, opener) = self.content {
@@ -159,7 +155,6 @@ impl Files {
 
     /// The Raft term and the index of the last entry, or zeros if there is none. The term is also 0 while the log awaits
     /// a repair.
-    #[doc(hidden)]
     pub fn end(&self) -> (u64, u64) {
         let last = match &self.content {
             Content::Checked(checked, _) => checked.0.last(),
@@ -169,7 +164,6 @@ impl Files {
     }
 
     /// Reads a state that includes the committed Genesis, before the log has started. It may block on the disk.
-    #[doc(hidden)]
     pub fn with_genesis<R>(&self, look: impl FnOnce(&State) -> R) -> Option<R> {
         let Content::Checked(checked, _) = &self.content else {
             return None;

@@ -291,12 +291,12 @@ async fn evidence_is_consistent_for_every_key_provider_and_mr_config_id() {
                 Traits::default(),
             )
             .await;
-            run_transcript(&guests, key_provider, mr_config_id).await;
+            check_agreement(&guests, key_provider, mr_config_id).await;
         }
     }
 }
 
-async fn run_transcript(guests: &Guests, provider: KeyProvider, version: MrConfigId) {
+async fn check_agreement(guests: &Guests, provider: KeyProvider, version: MrConfigId) {
     let info = guests.json(0, "/Info").await;
     let tcb = inner(&info["tcb_info"]);
     let quote = bytes(&guests.json(0, QUOTE).await["quote"]);

@@ -24,7 +24,6 @@ use synod_wire::{ChainView, Member, Token};
 use tokio::time::{Instant, sleep};
 
 /// What a [`PendingRepair`] waits for.
-#[doc(hidden)]
 #[derive(Clone, PartialEq, Eq)]
 pub enum RepairObstacle {
     SilentVoters(Vec<Token>),
@@ -35,7 +34,6 @@ pub enum RepairObstacle {
 }
 
 /// A damaged log that needs bytes from the other members before it can start.
-#[doc(hidden)]
 pub struct PendingRepair {
     pub(super) entries: Arc<Entries>,
     snapshots: Arc<Snapshots>,

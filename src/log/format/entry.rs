@@ -274,7 +274,6 @@ impl Entry {
     }
 
     /// The SHA-256 of `value`. It is already known for a large value that was decoded from this entry.
-    #[doc(hidden)]
     pub fn hash_of(&self, value: &[u8]) -> Hash {
         let known =
             (value.len() >= VALUE_LEN_MIN).then(|| self.digests()?.find(self.body(), value));

@@ -24,10 +24,8 @@ impl FeatureLevel {
     /// Keep-alives outside the log, compaction on demand, and revisions that never repeat.
     pub const V3: Self = Self(NonZeroU8::MIN.saturating_add(2));
     /// Quotas that the owner changes in the log, and objects beside named counters.
-    #[doc(hidden)]
     pub const V4: Self = Self(NonZeroU8::MIN.saturating_add(3));
     /// The entries and rules of release 0.5.0.
-    #[doc(hidden)]
     pub const V5: Self = Self(NonZeroU8::MIN.saturating_add(4));
     /// Three voters wait for an election's confirmations, and revisions jump at a cold start.
     pub const V6: Self = Self(NonZeroU8::MIN.saturating_add(5));

@@ -15,7 +15,6 @@ use synod_wire::Token;
 const SNAPSHOT_AT: usize = 8 + 32;
 
 /// A backup's plain text, of which only the snapshot's header has been read.
-#[doc(hidden)]
 pub struct BackupReader<'a> {
     decoder: Decoder<'a>,
     header: SnapshotHeader,

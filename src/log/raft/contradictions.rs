@@ -25,14 +25,12 @@ impl Log {
     }
 
     /// Takes this node's own view of any block, which shows whose a session was.
-    #[doc(hidden)]
     pub fn see_registrations(&self, view: &ChainView) {
         let convictions = &mut lock(&self.0.out.confidence).convictions;
         convictions.see(view, Instant::now());
     }
 
     /// Takes the newest view, after [`Self::see_registrations`]. Its wallets decide whom a proof binds.
-    #[doc(hidden)]
     pub fn follow_registrations(&self, view: &ChainView) {
         lock(&self.0.out.confidence).convictions.follow(view);
     }

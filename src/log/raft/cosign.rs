@@ -123,7 +123,6 @@ impl Log {
 
     /// Adds signatures until a majority of the voters has signed besides `skipped`, or no other voter can. A client may
     /// not accept a voter's processor yet, and that voter may always be among the first to sign.
-    #[doc(hidden)]
     pub async fn signed_besides(
         &self,
         mut signed: Arc<SignedCheckpoint>,

@@ -54,13 +54,11 @@ pub(super) struct Repair {
 
 impl Log {
     /// What is damaged in the files that the log is running on.
-    #[doc(hidden)]
     pub fn damage(&self) -> Option<String> {
         self.0.out.store.damage()
     }
 
     /// The damage that has made this node a lost disk when the log was opened.
-    #[doc(hidden)]
     pub fn repaired_damage(&self) -> Option<&str> {
         self.0.repair.found_at_start.get().map(String::as_str)
     }
@@ -90,7 +88,6 @@ impl Log {
     }
 
     /// The last damage that was repaired in place, and the time since then.
-    #[doc(hidden)]
     pub fn repaired_in_place(&self) -> Option<(String, Duration)> {
         let finished = lock(&self.0.repair.finished).clone();
         finished.map(|(at, what)| (what, at.elapsed()))
@@ -98,7 +95,6 @@ impl Log {
 
     /// `None` unless a repair in place keeps failing. It then returns the peers that have answered the last attempt,
     /// and know of no damage to their own logs.
-    #[doc(hidden)]
     pub fn unrepaired_damage(&self) -> Option<BTreeSet<Token>> {
         lock(&self.0.repair.unrepaired).clone()
     }
@@ -112,7 +108,6 @@ impl Log {
     }
 
     /// Deletes all damaged files that were set aside, even those that may hold the writes which a recovery has lost.
-    #[doc(hidden)]
     pub async fn discard_damaged_files(&self) -> io::Result<()> {
         let snapshots = Arc::clone(&self.0.out.snapshots);
         run_blocking(move || {
@@ -136,19 +131,16 @@ impl Log {
 
     /// Makes the log read its durable entries from the disk, as it does once they are old.
     #[cfg(all(feature = "simulation", debug_assertions))]
-    #[doc(hidden)]
     pub fn evict_tail(&self) {
         self.0.out.store.evict_tail();
     }
 
     /// Makes the next start check and repair all files, provided that the log is closed first.
-    #[doc(hidden)]
     pub fn request_repair(&self) {
         self.0.repair.is_requested.store(true, Ordering::Relaxed);
     }
 
     /// The disk space that must be freed before a start could repair the log.
-    #[doc(hidden)]
     pub fn repair_lacks_bytes(&self) -> u64 {
         let mut lacking = lock(&self.0.repair.lacking);
         lacking.take_if(|(at, _)| at.elapsed() >= SPACE_CHECK_INTERVAL);
@@ -162,7 +154,6 @@ impl Log {
 
     /// Writes a snapshot from memory, once for each case of damage, or again some time after a failure. No other node takes
     /// one at that index, and so none can confirm it to a third. Call it only if this node may hold the last copy.
-    #[doc(hidden)]
     pub fn save_state(&self) {
         if self.0.repair.has_saved_state.swap(true, Ordering::Relaxed) {
             return;

@@ -17,7 +17,6 @@ use synod_wire::{Term, Token};
 use tokio::sync::watch;
 
 /// The votes that the winner of a term needs.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ExtraVote {
     pub term: Term,
@@ -89,7 +88,6 @@ impl Inner {
     }
 }
 
-#[doc(hidden)]
 impl Log {
     /// Call this before [`Log::claim`]. With `None`, any majority is enough.
     pub fn require_extra_vote(&self, needed: Option<ExtraVote>) {

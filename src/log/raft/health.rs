@@ -10,7 +10,6 @@ use synod_wire::Token;
 
 impl Log {
     /// Sets what this node reports. The log fills in `stopped`, `signs`, `is_refilling` and `is_damaged` itself.
-    #[doc(hidden)]
     pub fn report_health(&self, health: Health) {
         *lock(&self.0.oversight.health) = Some(health);
     }
@@ -27,7 +26,6 @@ impl Log {
     }
 
     /// The members that respond in time. One of an older release has `None`.
-    #[doc(hidden)]
     pub fn ask_health(
         &self,
         members: Vec<Token>,

@@ -35,7 +35,6 @@ pub(super) struct Lease {
 impl Log {
     /// Sends Raft's heartbeat now if this node leads, so that it shares a wake-up with the caller's own. Calls at up to
     /// twice the configured interval replace the log's timer. The timer takes over again when one is late.
-    #[doc(hidden)]
     pub fn send_heartbeat(&self) {
         self.0.lease.ticks.send_replace(());
     }

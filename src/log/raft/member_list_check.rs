@@ -17,7 +17,6 @@ use tokio::time::{sleep, timeout};
 
 const ASK_AGAIN: Duration = Duration::from_millis(50);
 
-#[doc(hidden)]
 impl Log {
     /// Whether a majority of the voters that this leader counts has caught up and has read the chain up to this
     /// membership, in time.

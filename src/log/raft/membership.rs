@@ -123,7 +123,6 @@ impl Log {
     }
 
     /// Makes [`Self::follow_members`] wait for work that needs the current voters. The hook must not own the log.
-    #[doc(hidden)]
     pub fn before_membership_step(&self, hook: Hook) {
         self.0.before_membership_step.get_or_init(|| hook);
     }

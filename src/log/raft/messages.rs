@@ -11,7 +11,6 @@ type Answer = BoxFuture<'static, Option<Vec<u8>>>;
 /// Gets the authenticated sender and its request. Returns the response, or `None` to refuse the request.
 pub(super) type Handler = Box<dyn Fn(Token, Vec<u8>) -> Answer + Send + Sync>;
 
-#[doc(hidden)]
 impl Log {
     /// Sets the one handler of this log. It must not own the log, or that is never dropped.
     pub fn on_message_from(&self, handler: Handler) {

@@ -22,7 +22,6 @@ pub(super) struct ProofFile {
 
 impl Log {
     /// Loads the convictions in `folder`, and saves new ones there. Call it before the log serves a peer.
-    #[doc(hidden)]
     pub async fn keep_proofs_in(&self, folder: Arc<dyn Folder>) {
         let loaded = load(&*folder).unwrap_or_else(|why| {
             tracing::warn!(%why, "cannot read {FILE}, so this node relies on the other voters' proofs");

@@ -57,13 +57,11 @@ impl Log {
         leaves.set_base_max(size.unwrap_or(u64::MAX));
     }
 
-    #[doc(hidden)]
     pub fn set_leaf_window(&self, entries: u64) {
         *lock(&self.0.pruning.window) = Some(entries);
     }
 
     #[cfg(any(test, all(feature = "simulation", debug_assertions)))]
-    #[doc(hidden)]
     pub fn pruned_leaves(&self) -> u64 {
         self.0.out.snapshots.leaves.pruned()
     }

@@ -21,7 +21,6 @@ const REPORT_LEN_MAX: usize = 4_096;
 /// Unread reports of one peer. It repeats one that is refused.
 const UNREAD_MAX: usize = 16;
 
-#[doc(hidden)]
 impl Log {
     /// The future says whether the peer has received the report.
     pub fn send_report(&self, to: Token, report: &impl Serialize) -> BoxFuture<'static, bool> {

@@ -38,7 +38,6 @@ pub(super) struct Scrubber {
 #[cfg(any(test, all(feature = "simulation", debug_assertions)))]
 impl Log {
     /// Begins a pass soon, and returns the number of finished ones.
-    #[doc(hidden)]
     pub fn scrub(&self) -> u64 {
         self.0.scrubber.requested.send_replace(());
         self.0.scrubber.passes.load(Ordering::Relaxed)

@@ -102,7 +102,6 @@ impl Log {
     }
 
     /// [`Status::applied`] alone, without the allocations of a whole status.
-    #[doc(hidden)]
     pub fn applied_index(&self) -> u64 {
         *self.0.out.applied.index.borrow()
     }
@@ -118,7 +117,6 @@ impl Log {
     }
 
     /// How long ago this leader sent the newest request that a quorum has acknowledged, rounded up.
-    #[doc(hidden)]
     pub fn confirmed_age_ms(&self) -> Option<u64> {
         let sent = self.0.raft.metrics().borrow_watched().last_quorum_acked?;
         Some(millis(sent.elapsed()) + 1)

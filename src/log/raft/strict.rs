@@ -112,7 +112,6 @@ impl Log {
     }
 
     #[cfg(all(feature = "simulation", debug_assertions))]
-    #[doc(hidden)]
     pub fn waive(&self, rule: Option<Rule>) {
         if let Some(strict) = &mut *lock(&self.0.strict) {
             strict.waived = rule;

@@ -42,7 +42,6 @@ pub trait Folder: Send + Sync {
         None
     }
     /// The length of a file, if it is known. Unlike [`Self::open`], it never creates one.
-    #[doc(hidden)]
     fn file_bytes(&self, _name: &str) -> Option<u64> {
         None
     }
@@ -59,7 +58,6 @@ pub trait Page: Send + Sync {
         Ok(())
     }
     /// Says that these synced bytes will not be read soon, so the page cache can reuse their memory.
-    #[doc(hidden)]
     fn uncache(&self, _at: u64, _len: u64) {}
     /// Empties the file.
     fn clear(&self) -> io::Result<()> {

@@ -9,7 +9,6 @@ mod capacity;
 mod duties;
 mod error;
 #[cfg(fuzzing)]
-#[doc(hidden)]
 pub mod fuzz;
 mod leases;
 mod methods;
@@ -32,9 +31,7 @@ mod watchers;
 pub use admission::STREAM_WINDOW_BYTES;
 pub use metrics::{MethodCount, Metrics};
 pub use node::{Access, Attested, Connection, Denied, Encrypted, Member, Node, Open};
-#[doc(hidden)]
 pub use quotas::QuotaObstacle;
-#[doc(hidden)]
 pub use server::Credential;
 pub use server::Etcd;
 pub use settings::{

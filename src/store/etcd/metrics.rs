@@ -83,13 +83,10 @@ pub struct Metrics {
     /// Writes that were not replicated, or whose outcome is unknown.
     pub proposals_failed: u64,
     /// The size of all state machines together.
-    #[doc(hidden)]
     pub state_bytes: u64,
     /// The largest such size that fits in the memory of the smallest member.
-    #[doc(hidden)]
     pub capacity_bytes: u64,
     /// That member, while it has no room for a large put.
-    #[doc(hidden)]
     pub full_member: Option<synod_wire::Token>,
 }
 

@@ -31,20 +31,17 @@ pub trait Node: Send + Sync + 'static {
     }
 
     /// Like [`Self::backup`], for a user, whose download must not hold back an operator's.
-    #[doc(hidden)]
     fn backup_for_user(&self) -> Option<BoxStream<'static, Result<Bytes, String>>> {
         self.backup()
     }
 
     /// Says why this node's memory or disk is too small for these quotas.
-    #[doc(hidden)]
     fn check_quotas(&self, _shared_bytes: u64, _all_apps_bytes: u64) -> Result<(), String> {
         Ok(())
     }
 
     /// Called once the node has caught up, and whenever the owner's quotas of the shared keyspace and of all namespaces
     /// change. Returns the memory that they leave to clients, or `None` to keep it.
-    #[doc(hidden)]
     fn follow_quotas(&self, _decided_bytes: Option<(u64, u64)>) -> Option<u64> {
         None
     }
@@ -95,7 +92,6 @@ pub trait Connection: Send + Sync + 'static {
     fn close(&self);
 
     /// Means the same as the request extension [`crate::Encrypted`].
-    #[doc(hidden)]
     fn is_encrypted(&self) -> bool {
         false
     }
@@ -124,7 +120,6 @@ pub trait Access: Send + Sync + 'static {
     }
 
     /// The request's connection. Passing it in the request's extensions takes three allocations.
-    #[doc(hidden)]
     fn connection(&self) -> Option<Arc<dyn Connection>> {
         None
     }

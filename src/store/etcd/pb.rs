@@ -8,7 +8,6 @@ mod admin;
 mod auth;
 mod concurrency;
 pub(crate) mod health;
-#[doc(hidden)]
 pub mod import;
 pub(crate) mod json;
 mod kv;

@@ -5,7 +5,6 @@ use futures_util::future::join_all;
 use synod_wire::Token;
 
 /// Why quotas cannot be raised.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum QuotaObstacle {
     /// This voter has too little memory or disk, for this reason.

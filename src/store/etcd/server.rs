@@ -52,7 +52,6 @@ impl Etcd {
     }
 
     /// The size of all namespaces for which every member has memory. `None` until the log is attached.
-    #[doc(hidden)]
     pub fn apps_capacity_bytes(&self) -> Option<u64> {
         let shared = &self.0.shared;
         Some(shared.capacity.apps_bytes_max(&shared.log.get()?.shared))
@@ -107,7 +106,6 @@ impl Etcd {
     }
 
     /// Asks every voter whether its memory and disk allow these quotas.
-    #[doc(hidden)]
     pub async fn check_quotas(
         &self,
         shared_bytes: u64,

@@ -41,7 +41,6 @@ pub struct Settings {
     /// The size of all namespaces together at which they refuse puts and grants.
     pub all_apps_quota_bytes: u64,
     /// The largest replicated state that fits in this node's memory.
-    #[doc(hidden)]
     pub capacity_bytes: u64,
     /// The history to keep.
     pub retention: Retention,

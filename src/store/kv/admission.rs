@@ -19,7 +19,6 @@ pub struct Admission {
     pub signature: Vec<u8>,
     /// The name of the KMS that may certify the application. `None` is the default KMS. Entries and snapshots store it
     /// beside this struct, whose encoding is fixed.
-    #[doc(hidden)]
     #[serde(skip)]
     pub kms: Option<String>,
 }
@@ -28,7 +27,6 @@ impl Admission {
     /// It leaves room for the signature of a wallet that is a contract (EIP-1271).
     pub const SIGNATURE_LEN_MAX: usize = 4_096;
 
-    #[doc(hidden)]
     pub const KMS_LEN_MAX: usize = 64;
 
     /// Whether it admits a certificate of this root epoch and app epoch.

@@ -77,7 +77,6 @@ impl Auth {
     }
 
     /// The user's password, whether or not permissions are enforced.
-    #[doc(hidden)]
     pub fn stored_password(&self, user: &str) -> Option<&PasswordHash> {
         self.users.get(user)?.password.as_ref()
     }

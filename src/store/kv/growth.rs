@@ -11,7 +11,6 @@ type ValueLen<'a> = &'a dyn Fn(&[u8]) -> usize;
 impl Command {
     /// The bytes that this command may add, as the quota counts them. As in etcd, a transaction costs as much as its
     /// larger branch. `value_len` is called only for a put that keeps its value.
-    #[doc(hidden)]
     pub fn growth_bytes(&self, value_len: ValueLen<'_>) -> u64 {
         match self {
             Self::Put(put) => put_bytes(put, value_len),
@@ -45,7 +44,6 @@ impl Command {
 
 impl Kv {
     /// The length of a key's value, or 0 if there is no such key.
-    #[doc(hidden)]
     pub fn value_len(&self, key: &[u8]) -> usize {
         self.0.keyspace.get(key).map_or(0, |it| it.value().len())
     }

@@ -27,7 +27,6 @@ mod signed_read;
 mod snapshot;
 mod timeline;
 mod txn;
-#[doc(hidden)]
 pub mod undo;
 mod version;
 mod volume;
@@ -47,9 +46,7 @@ pub use namespaces::{
     NamespacesSnapshot,
 };
 pub use nesting::TXN_DEPTH_MAX;
-#[doc(hidden)]
 pub use quotas::QuotaDecision;
-#[doc(hidden)]
 pub use request::UndoStep;
 pub use request::auth::{AuthCommand, Identity, PasswordHash, Permission};
 pub use request::{
@@ -62,6 +59,5 @@ pub use response::{
 };
 pub use rights::Action;
 pub use snapshot::Snapshot;
-#[doc(hidden)]
 pub use volume::Volume;
 pub use watch::{Pulled, WatchCursor, WatchEvent};

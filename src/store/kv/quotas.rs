@@ -4,7 +4,6 @@ use serde::{Deserialize, Serialize};
 
 /// It replaces the quotas that the leader has configured. The node that proposes it has checked the signature, because
 /// only the chain knows the owner, and the voters' memory and disks, because they must not affect apply.
-#[doc(hidden)]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct QuotaDecision {
     /// Counts the decisions from 1, so that a signature works once.

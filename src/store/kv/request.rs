@@ -436,12 +436,10 @@ pub enum Command {
         step: ImportStep,
     },
     /// At feature level 5, and not in a namespace. Writes keys back from a backup: `Txn`, or `Done` for a repeat.
-    #[doc(hidden)]
     Undo(UndoStep),
 }
 
 /// A step of an undo.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UndoStep {
     /// The number that the owner has signed.

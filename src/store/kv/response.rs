@@ -145,7 +145,6 @@ pub enum Response {
     /// Of a large signed read for which its entry had no time left. Submit it again.
     ReadDeferred,
     /// Of a commit to a volume.
-    #[doc(hidden)]
     Volume {
         /// The recorded operation.
         id: OperationId,

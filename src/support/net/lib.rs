@@ -1,7 +1,6 @@
 //! Networking between nodes: mutually authenticated TLS links, UDP multicast and unicast, and the choice between them.
 //! The crate moves bytes. Its caller says who the members are and what a message means.
 
-#[doc(hidden)]
 pub mod application;
 pub mod certificate;
 pub mod client_name;

@@ -1,7 +1,7 @@
 //! Kills random nodes under reads and writes, also while another is recovering. Every acknowledged write must count once
 //! and in order, and all disks must agree. `SYNOD_DEATHS` sets the number of kills.
 
-use crate::faults::load::{Load, SOON, Seen, run_transcript};
+use crate::faults::load::{Load, SOON, Seen, check_agreement};
 use crate::support::{World, eventually, turn_alone};
 use anyhow::{Context, Result, bail, ensure};
 use futures_util::future::{BoxFuture, ready};
@@ -162,7 +162,7 @@ async fn acknowledged_writes_survive_random_crashes() -> Result<()> {
     }
     let seen = load.end().await?;
     ensure!(!seen.reads.is_empty(), "no fresh read was answered");
-    let counted = run_transcript(&world, &seen).await?;
+    let counted = check_agreement(&world, &seen).await?;
     one_state(&mut world).await?;
     let led = deaths.iter().filter(|death| death.led).count();
     let on_the_way = on_the_way(&deaths, &seen);

@@ -1,7 +1,7 @@
 //! Kills the leader under load, measures how long writes stop, and checks that each counts once.
 //! `SYNOD_KILLS` sets the number of kills.
 
-use crate::faults::load::{Load, SOON, run_transcript};
+use crate::faults::load::{Load, SOON, check_agreement};
 use crate::support::{World, eventually, turn_alone};
 use anyhow::{Context, Result};
 use serde_json::json;
@@ -99,7 +99,7 @@ async fn increments_continue_after_leader_crash() -> Result<()> {
         world.all_speak(SOON).await?;
     }
     let seen = load.end().await?;
-    let counted = run_transcript(&world, &seen).await?;
+    let counted = check_agreement(&world, &seen).await?;
     let told = json!({ "acknowledged": seen.writes.len(), "counted": counted });
     eprintln!("failover figures {told}");
     Ok(())

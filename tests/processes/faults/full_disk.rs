@@ -1,7 +1,7 @@
 //! A node with a full disk serves reads, says why it takes no writes, and continues once there is space. The others
 //! commit without it, and every acknowledged write counts once.
 
-use crate::faults::load::{Load, SOON, run_transcript};
+use crate::faults::load::{Load, SOON, check_agreement};
 use crate::support::volume::{Volume, may_mount};
 use crate::support::{World, build, client, eventually, turn};
 use anyhow::{Context, Result, ensure};
@@ -158,6 +158,6 @@ async fn a_node_with_a_full_disk_is_read_only_until_there_is_space() -> Result<(
     .await
     .with_context(|| world.logs())?;
     let seen = load.end().await?;
-    run_transcript(&world, &seen).await?;
+    check_agreement(&world, &seen).await?;
     Ok(())
 }

@@ -168,7 +168,7 @@ fn in_order(seen: &Seen) -> Result<()> {
 }
 
 /// One leader a term, the same terms everywhere, and every order once in one log, in an order that fits what the clients saw.
-pub async fn run_transcript(world: &World, seen: &Seen) -> Result<u64> {
+pub async fn check_agreement(world: &World, seen: &Seen) -> Result<u64> {
     let values: BTreeSet<u64> = seen.writes.iter().map(|one| one.value).collect();
     let highest = seen.writes.len() as u64;
     ensure!(

@@ -1,7 +1,7 @@
 //! Leaders that cannot make progress, and what the status reports about them.
 
 use super::SOON;
-use crate::faults::load::{Load, run_transcript};
+use crate::faults::load::{Load, check_agreement};
 use crate::support::volume::{Volume, may_mount};
 use crate::support::web::Receiver;
 use crate::support::{World, client, eventually, turn, turn_alone};
@@ -118,7 +118,7 @@ async fn a_leader_with_a_hung_disk_is_replaced() -> Result<()> {
 
     drop(frozen);
     world.all_speak(SOON).await?;
-    run_transcript(&world, &load.end().await?).await?;
+    check_agreement(&world, &load.end().await?).await?;
     Ok(())
 }
 

@@ -1,6 +1,6 @@
 //! Members with a round trip of 200 ms and the timing of `app-compose.yaml`. `SYNOD_ONE_WAY_MS` sets another delay.
 
-use crate::network::partitions::{count, led_with, led_without, run_transcript};
+use crate::network::partitions::{count, led_with, led_without, check_agreement};
 use crate::support::class::Class;
 use crate::support::lan::Lan;
 use crate::support::switch::NetworkFaults;
@@ -88,7 +88,7 @@ async fn distant_members_write_read_and_replace_their_leader() -> Result<()> {
     let next = led_without(&class, HIGHEST).await?;
     assert_eq!(count(&class, next).await?, 2);
     class.join(HIGHEST, &options)?;
-    run_transcript(&class, 2).await?;
+    check_agreement(&class, 2).await?;
     all_read(&class, 2).await?;
     handed_over(&class).await?;
     assert_eq!(count(&class, HIGHEST).await?, 3);
@@ -128,7 +128,7 @@ async fn distant_members_bootstrap_write_read_and_fail_over_in_one_election() ->
     }
     all_read(&class, 3).await?;
     ensure!(
-        run_transcript(&class, 3).await? == leader,
+        check_agreement(&class, 3).await? == leader,
         "{}",
         class.logs()
     );

@@ -1,7 +1,7 @@
 //! The leader stays while a fifth of all frames is lost. `SYNOD_LOSS_S` sets the minimum duration in seconds.
 //! With `SYNOD_AS_DEPLOYED=1`, the nodes use the timing and transport of `app-compose.yaml`.
 
-use crate::network::partitions::{count, led_with, run_transcript};
+use crate::network::partitions::{count, led_with, check_agreement};
 use crate::support::class::Class;
 use crate::support::switch::NetworkFaults;
 use crate::support::turn_alone;
@@ -58,6 +58,6 @@ async fn a_leader_stays_while_a_fifth_of_all_frames_is_lost() -> Result<()> {
     );
     eprintln!("{told}");
     class.lan.network_faults(20, &NetworkFaults::default())?;
-    ensure!(run_transcript(&class, value).await? == leader);
+    ensure!(check_agreement(&class, value).await? == leader);
     class.all_have(&[99_000, 101_000, 100_000]).await
 }

@@ -92,7 +92,7 @@ pub async fn led_without(class: &Class, gone: u64) -> Result<u64> {
 }
 
 /// In the end every node shows one leader and the same terms, and as many increments as were acknowledged.
-pub async fn run_transcript(class: &Class, acknowledged: u64) -> Result<u64> {
+pub async fn check_agreement(class: &Class, acknowledged: u64) -> Result<u64> {
     class.led().await?;
     eventually(LONG, "the same story everywhere", async || {
         let mut stories: Vec<(u64, Value)> = Vec::new();
@@ -229,7 +229,7 @@ async fn a_leader_that_was_cut_off_comes_back_as_a_follower_and_its_writes_are_g
     (2..=4).try_for_each(|host| class.lan.heal(host))?;
     begins_anew(class, old).await?;
     highest_leads(class).await?;
-    ensure!(run_transcript(class, 2).await? == old);
+    ensure!(check_agreement(class, 2).await? == old);
     trades_again(class, old).await
 }
 
@@ -260,7 +260,7 @@ async fn a_fourth_node_joins_while_the_highest_leads_nobody(class: &mut Class) -
     refused(class, old).await?;
     trade_much(class).await?;
     class.lan.heal(host)?;
-    run_transcript(class, counted + 1).await?;
+    check_agreement(class, counted + 1).await?;
     class.sell(2, old, 1).await?;
     class.sell(old, 2, 1).await?;
     Ok(())
@@ -285,7 +285,7 @@ async fn a_leader_that_only_sends_or_only_receives_is_replaced() -> Result<()> {
         ensure!(count(class, new).await? == round);
         refused(class, leader).await?;
         class.lan.heal(old)?;
-        leader = run_transcript(class, round).await?;
+        leader = check_agreement(class, round).await?;
     }
     Ok(())
 }

@@ -32,7 +32,6 @@ pub(super) fn divert_login(method: &str, headers: &HeaderMap) -> fn(Error) -> Er
 impl Etcd {
     /// The response that makes Go's client repeat a write elsewhere. Call it before the request is served, because it
     /// promises that nothing was written. Reads keep the error that names the cause.
-    #[doc(hidden)]
     pub fn divert_write<B>(&self, request: &Request<B>) -> Option<Response<Body>> {
         let (service, method) = request
             .uri()

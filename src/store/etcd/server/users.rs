@@ -13,7 +13,6 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
 const RECHECK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// What a user presents to a route outside this API.
-#[doc(hidden)]
 pub enum Credential {
     Password { name: String, password: String },
     Session(String),
@@ -64,7 +63,6 @@ impl Etcd {
 /// Users of the routes outside this API. These checks need no quorum. Only permissions need a node that has caught up.
 impl Etcd {
     /// Whether the credential names a user, as far as that shows without hashing or waiting.
-    #[doc(hidden)]
     pub fn is_known(&self, credential: &Credential) -> bool {
         let user = match credential {
             Credential::Password { .. } => None,
@@ -79,7 +77,6 @@ impl Etcd {
     }
 
     /// The user, if it may do this. A missing permission is [`Denied::Forbidden`].
-    #[doc(hidden)]
     pub async fn admit_user(
         &self,
         credential: &Credential,

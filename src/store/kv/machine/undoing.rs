@@ -8,7 +8,6 @@ use crate::version::Version;
 
 impl Kv {
     /// The number that the owner must sign for the next undo.
-    #[doc(hidden)]
     pub fn next_undo(&self) -> u64 {
         self.0.last_undo[0].saturating_add(1)
     }

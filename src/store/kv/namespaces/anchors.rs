@@ -17,7 +17,6 @@ impl Namespaces {
     }
 
     /// The command with which an application requests an anchor. `None` if an earlier request covers this index.
-    #[doc(hidden)]
     pub fn anchor_command(
         &self,
         level: FeatureLevel,
@@ -33,13 +32,11 @@ impl Namespaces {
     }
 
     /// The highest log index for which an application has requested an anchor, or 0.
-    #[doc(hidden)]
     pub fn anchor_request(&self) -> u64 {
         self.anchor_request
     }
 
     /// The same for each application that has a volume, or has made a request, unless the owner has removed it.
-    #[doc(hidden)]
     pub fn anchor_requests(&self) -> Vec<(Address, u64)> {
         let stores = self
             .stores

@@ -29,10 +29,8 @@ pub enum NamespaceCommand {
     /// From the contract's owner. It reserves the namespace: `Done`, with revision 0.
     Decide(Address, Admission),
     /// From the contract's owner, at feature level 4: `Done`, with revision 0.
-    #[doc(hidden)]
     DecideQuotas(QuotaDecision),
     /// Writes a named counter and its objects, at feature level 4: `Volume`.
-    #[doc(hidden)]
     Commit {
         /// The application's request.
         commit: Box<Commit>,
@@ -40,16 +38,12 @@ pub enum NamespaceCommand {
         capacity_bytes: u64,
     },
     /// Asks the leader to anchor the log up to this index, at feature level 4: `Done`, with revision 0.
-    #[doc(hidden)]
     RequestAnchor(u64),
     /// As `Decide`, with the name of the application's KMS, at feature level 5.
-    #[doc(hidden)]
     DecideWithKms(Address, Admission, String),
     /// As `RequestAnchor`, from this application's share, at feature level 5.
-    #[doc(hidden)]
     RequestAnchorFor(Address, u64),
     /// Stores objects ahead of their commit, at feature level 5: `Done`, with revision 0, even if it stores nothing.
-    #[doc(hidden)]
     Stage {
         /// The application that has sent it.
         app: Address,
@@ -59,7 +53,6 @@ pub enum NamespaceCommand {
         capacity_bytes: u64,
     },
     /// As `Commit`, at feature level 5. If a staged object is missing, it is refused as if its objects did not fit.
-    #[doc(hidden)]
     CommitStaged {
         /// The application's request.
         commit: Box<Commit>,

@@ -37,7 +37,6 @@ impl Namespaces {
     }
 
     /// The contract owner's latest decision about the cluster's quotas.
-    #[doc(hidden)]
     pub fn quota_decision(&self) -> Option<&QuotaDecision> {
         self.quota_decision.as_deref()
     }

@@ -101,14 +101,12 @@ impl Namespaces {
     }
 
     /// The objects of an application's counter. A counter that has none gives an empty volume.
-    #[doc(hidden)]
     pub fn volume(&self, app: Address, name: &str) -> Volume {
         let volumes = &self.get(app).0.volumes;
         volumes.get(name).cloned().unwrap_or_default()
     }
 
     /// Every volume, by app id and name.
-    #[doc(hidden)]
     pub fn volumes(&self) -> impl Iterator<Item = (Address, &str, &Volume)> {
         self.stores.iter().flat_map(|(app, (kv, _))| {
             let volumes = kv.0.volumes.iter();
@@ -117,7 +115,6 @@ impl Namespaces {
     }
 
     /// Whether the last commit to one of the application's volumes said that it is full.
-    #[doc(hidden)]
     pub fn has_full_volume(&self, app: Address) -> bool {
         let mut volumes = self.get(app).0.volumes.iter();
         volumes.any(|(_, it)| it.header.is_full)

@@ -24,7 +24,6 @@ pub enum Identity {
         verifier: [u8; 32],
     },
     /// Like `Session`, but the user has its roles also while authentication is disabled. It needs feature level 4.
-    #[doc(hidden)]
     Login { name: String, verifier: [u8; 32] },
 }
 
