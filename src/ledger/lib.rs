@@ -137,7 +137,7 @@ pub enum Event {
     /// What the durable outbox held at this boot.
     Restore(Vec<Intent>),
     /// The last log index that an earlier boot reported to clients.
-    PhaseSummary(u64),
+    Reported(u64),
     /// The answer to JOIN or [`Effect::AskClocks`]. Messages up to this clock are skipped. See [`Hearsay`].
     Baseline(Clock),
 }
@@ -155,6 +155,10 @@ pub enum Effect {
     /// no [`Notification::Offered`] or [`Notification::AskedBefore`] until then, unless the log has decided the trade.
     /// `Negotiation::offer` says why that is safe.
     Note(Vec<Intent>),
+    /// Like [`Self::Note`], as a change: append these lines to the outbox. Each has an offer.
+    Added(Vec<Intent>),
+    /// Like [`Self::Note`], as a change: remove the lines whose offers have these ids.
+    Removed(Vec<TradeId>),
     /// Broadcast a new or repeated causal frame of this node.
     Spread {
         /// The kind of message, for metrics.
@@ -189,6 +193,8 @@ pub enum Effect {
     },
     /// As the leader, write this entry, keeping the order. If the queue is full, call [`Ledger::not_taken`].
     Settle(Settlement),
+    /// Like [`Self::Settle`], and in the same order.
+    SettleBatch(Batch),
     /// As the leader, close a session whose gap cannot be filled.
     Close {
         /// The member.
@@ -199,24 +205,9 @@ pub enum Effect {
         last: u64,
     },
     /// Outcomes up to this log index have been reported. Store the index, without waiting for the disk.
-    PhaseSummary(u64),
+    Reported(u64),
     /// Notify clients.
     Notification(Notification),
-}
-
-/// An action for the caller of a ledger [with batches](Ledger::with_batches). Outputs must be carried out in order.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-#[expect(clippy::large_enum_variant, reason = "nearly all outputs are effects")]
-pub enum Output {
-    /// The frames in it may be too long for a datagram.
-    Effect(Effect),
-    /// Like [`Effect::Note`], as a change: append these lines to the outbox. Each has an offer.
-    Added(Vec<Intent>),
-    /// Like [`Effect::Note`], as a change: remove the lines whose offers have these ids.
-    Removed(Vec<TradeId>),
-    /// Like [`Effect::Settle`], and in the same order. If the queue is full, pass its ids to [`Ledger::not_taken`].
-    Settle(Batch),
 }
 
 /// A notification for clients.

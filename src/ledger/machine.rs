@@ -1,18 +1,16 @@
-//! The ledger's interface: it passes events to the broadcast and the negotiation, and queues their outputs.
+//! The ledger's interface: it passes events to the broadcast and the negotiation, and queues their effects.
 
 use crate::broadcast::Broadcast;
 use crate::negotiation::{
     Context, DecisionError, Found, Local, Negotiation, Order, TradeDecision, TradeMessage,
 };
 use crate::settlement::{Accounts, Query, Search};
-use crate::{
-    CausalStats, Contradiction, Effect, Event, Facts, Identity, OpenTrade, Output, Settings,
-};
+use crate::{CausalStats, Contradiction, Effect, Event, Facts, Identity, OpenTrade, Settings};
 use std::collections::VecDeque;
 use synod_wire::{Clock, Message, Token, TradeId, Wh, batch::BatchFrame};
 
-/// The capacity that the empty queue of outputs keeps.
-const OUTPUTS_KEPT: usize = 1_024;
+/// The capacity that the empty queue of effects keeps.
+const EFFECTS_KEPT: usize = 1_024;
 /// A deadline that never arrives.
 const FAR: u64 = u64::MAX;
 
@@ -25,7 +23,7 @@ pub struct Ledger {
     waiting: bool,
     /// The facts may be old: a tick is wanted at once.
     stale: bool,
-    outputs: VecDeque<Output>,
+    effects: VecDeque<Effect>,
 }
 
 impl Ledger {
@@ -39,21 +37,12 @@ impl Ledger {
                 me,
                 facts: Facts::default(),
                 ticked_at: None,
-                batching: false,
                 reused: false,
             },
             waiting: true,
             stale: true,
-            outputs: VecDeque::new(),
+            effects: VecDeque::new(),
         }
-    }
-
-    /// A ledger that trades in batches once the accounts are at feature level 2. Its caller has to use
-    /// [`Self::poll_output`] and [`Self::receive`].
-    pub fn with_batches(settings: Settings, me: Identity) -> Self {
-        let mut ledger = Self::new(settings, me);
-        ledger.local.batching = true;
-        ledger
     }
 
     /// Handles an event against the applied `accounts`. Afterwards, poll until there is no output left.
@@ -71,7 +60,7 @@ impl Ledger {
             }
             Event::Decide { id, decision } => negotiation.decide(cx, id, decision),
             Event::Restore(intents) => negotiation.outbox.restore(intents),
-            Event::PhaseSummary(index) => negotiation.cursor.reported = Some(index),
+            Event::Reported(index) => negotiation.cursor.reported = Some(index),
             Event::Baseline(clock) => {
                 cx.broadcast.baseline = Some(clock);
                 negotiation.adopt_baseline(cx);
@@ -95,12 +84,12 @@ impl Ledger {
             local: &mut self.local,
             accounts,
             broadcast: &mut self.broadcast,
-            outputs: &mut self.outputs,
+            effects: &mut self.effects,
         };
         change(negotiation, cx);
         if cx.local.ticked_at.is_some() {
             let (Broadcast { queue, repair, .. }, local) = (&mut *cx.broadcast, &cx.local);
-            let emit = |effect| cx.outputs.push_back(Output::Effect(effect));
+            let emit = |effect| cx.effects.push_back(effect);
             let skipped = repair.poll(now, &local.settings, accounts, &local.facts, queue, emit);
             if !skipped.is_empty() {
                 negotiation.on_skipped(cx, skipped);
@@ -114,12 +103,9 @@ impl Ledger {
             || self.buffered() > 0;
     }
 
-    /// [`crate::Event::Frame`] for a batch. It waits until the accounts are at feature level 2. A ledger that was not
-    /// made by [`Self::with_batches`] ignores it.
+    /// [`crate::Event::Frame`] for a batch. It waits until the accounts are at feature level 2.
     pub fn receive(&mut self, now: u64, accounts: &Accounts, frame: BatchFrame) {
-        if self.local.batching {
-            self.step(now, accounts, |it, cx| it.on_batch(cx, &frame));
-        }
+        self.step(now, accounts, |it, cx| it.on_batch(cx, &frame));
     }
 
     /// [`crate::Event::Order`] with the result of [`Query::by_key`]. A request with a key is declined unless the search
@@ -203,20 +189,12 @@ impl Ledger {
         }
     }
 
-    /// What to do next, for a ledger that was made by [`Self::new`]. It has no other outputs than effects.
-    pub fn poll(&mut self) -> Option<Effect> {
-        match self.poll_output()? {
-            Output::Effect(effect) => Some(effect),
-            _ => panic!("a ledger with batches has to be polled with `poll_output`"),
-        }
-    }
-
     /// What to do next.
-    pub fn poll_output(&mut self) -> Option<Output> {
-        if self.outputs.is_empty() {
-            self.outputs.shrink_to(OUTPUTS_KEPT);
+    pub fn poll(&mut self) -> Option<Effect> {
+        if self.effects.is_empty() {
+            self.effects.shrink_to(EFFECTS_KEPT);
         }
-        self.outputs.pop_front()
+        self.effects.pop_front()
     }
 
     /// When the next tick is wanted. Far away while nothing waits, so an idle cluster is silent.

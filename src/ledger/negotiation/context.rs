@@ -1,11 +1,9 @@
-//! What every step of a negotiation works with: this node's session, the accounts, the broadcast and the outputs.
+//! What every step of a negotiation works with: this node's session, the accounts, the broadcast and the effects.
 
 use super::payload::TradeMessage;
 use crate::broadcast::Broadcast;
 use crate::settlement::{Accounts, Signed};
-use crate::{
-    Contradiction, Declined, Effect, Facts, Identity, Notification, Output, Refusal, Settings,
-};
+use crate::{Contradiction, Declined, Effect, Facts, Identity, Notification, Refusal, Settings};
 use std::collections::VecDeque;
 use synod_wire::{Token, message::Kind};
 
@@ -15,8 +13,6 @@ pub(crate) struct Local {
     pub me: Identity,
     pub facts: Facts,
     pub ticked_at: Option<u64>,
-    /// The caller takes every [`Output`], not only effects.
-    pub batching: bool,
     /// Another session has used this incarnation's trade ids, because a reorganisation reverted its registration.
     pub reused: bool,
 }
@@ -55,7 +51,7 @@ pub(crate) struct Context<'a> {
     pub local: &'a mut Local,
     pub accounts: &'a Accounts,
     pub broadcast: &'a mut Broadcast<TradeMessage>,
-    pub outputs: &'a mut VecDeque<Output>,
+    pub effects: &'a mut VecDeque<Effect>,
 }
 
 impl Context<'_> {
@@ -67,11 +63,11 @@ impl Context<'_> {
     }
 
     pub(crate) fn sends_batches(&self) -> bool {
-        self.local.batching && self.accounts.takes_batches()
+        self.accounts.takes_batches()
     }
 
     pub(crate) fn effect(&mut self, effect: Effect) {
-        self.outputs.push_back(Output::Effect(effect));
+        self.effects.push_back(effect);
     }
 
     pub(crate) fn notify(&mut self, notification: Notification) {

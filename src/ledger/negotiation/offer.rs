@@ -4,7 +4,7 @@
 mod plan;
 
 use super::{Context, Intent, Negotiation, Order};
-use crate::{Declined, Notification, Output, Query, Search};
+use crate::{Declined, Effect, Notification, Query, Search};
 use plan::{Draft, Plan, unnumbered};
 use std::collections::BTreeSet;
 use synod_wire::clock::SEQUENCE_MAX;
@@ -66,7 +66,7 @@ impl Negotiation {
         let frames = plan.drafts.iter_mut().map(|it| self.sign(cx, it)).collect();
         if !plan.drafts.is_empty() {
             let offers = plan.drafts.iter().flat_map(|draft| &draft.offers);
-            let added = || Output::Added(offers.map(|it| Intent::of(it, false)).collect());
+            let added = || Effect::Added(offers.map(|it| Intent::of(it, false)).collect());
             self.outbox.change(cx, &self.trades, added);
         }
         send(cx, frames, plan.drafts);

@@ -1,7 +1,7 @@
 //! The trade requests that are kept on disk until the log has decided them.
 
 use super::{Context, trades::Trades};
-use crate::{Accounts, Effect, Notification, Output, Query, TradeRecord};
+use crate::{Accounts, Effect, Notification, Query, TradeRecord};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use synod_wire::trade::Side;
@@ -101,19 +101,19 @@ impl Outbox {
 
     pub(crate) fn remove(&mut self, cx: &mut Context, trades: &Trades, ids: Vec<TradeId>) {
         if !ids.is_empty() {
-            self.change(cx, trades, || Output::Removed(ids));
+            self.change(cx, trades, || Effect::Removed(ids));
         }
     }
 
-    /// A change needs a caller that understands it, and a whole outbox to apply it to.
+    /// A change needs a whole outbox to apply it to.
     pub(crate) fn change(
         &mut self,
         cx: &mut Context,
         trades: &Trades,
-        change: impl FnOnce() -> Output,
+        change: impl FnOnce() -> Effect,
     ) {
-        match cx.local.batching && self.is_written {
-            true => cx.outputs.push_back(change()),
+        match self.is_written {
+            true => cx.effects.push_back(change()),
             false => self.write(cx, trades),
         }
     }

@@ -42,12 +42,9 @@ impl Cursor {
             self.scanned = first + self.reported.map_or(records.len(), after).max(late);
             // Later trades are reported even after a restart.
             let newest = records.last().map_or(0, |record| record.index);
-            cx.effect(Effect::PhaseSummary(newest));
+            cx.effect(Effect::Reported(newest));
         }
-        let evicted = match cx.local.batching {
-            true => accounts.history.unread.take(self.scanned, total),
-            false => Vec::new(),
-        };
+        let evicted = accounts.history.unread.take(self.scanned, total);
         self.skipped |= self.scanned + evicted.len() < first;
         self.lagged |= self.skipped;
         let mut ended = outbox.report_before(cx, self.scanned);
@@ -61,7 +58,7 @@ impl Cursor {
         trades.tidy();
         self.scanned = total;
         if let Some(index) = reported {
-            cx.effect(Effect::PhaseSummary(index));
+            cx.effect(Effect::Reported(index));
         }
         outbox.remove(cx, trades, ended);
     }

@@ -4,7 +4,7 @@ use super::payload::{TradeMessage, baseline_bound};
 use super::{Context, Negotiation, trades::TRADES_PER_REQUEST};
 use crate::broadcast::{Arrival, Broadcast, Envelope};
 use crate::settlement::Signed;
-use crate::{Effect, Notification, Output, Refusal};
+use crate::{Effect, Notification, Refusal};
 use synod_wire::batch::{BatchFrame, fits_datagram};
 use synod_wire::{Authentic, Message, Tick};
 
@@ -29,7 +29,7 @@ impl Negotiation {
             Message::CausalAsk(range) => {
                 let Broadcast { queue, repair, .. } = cx.broadcast;
                 match repair.respond(cx.now, &cx.local.settings, queue, from, range) {
-                    Ok(relay) => cx.outputs.extend(relay.map(Output::Effect)),
+                    Ok(relay) => cx.effects.extend(relay),
                     Err(why) => cx.refuse(from, why),
                 }
             }

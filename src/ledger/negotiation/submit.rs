@@ -1,8 +1,8 @@
 //! The leader's task: it submits answered and expired offers to the log.
 
 use super::{Context, trades::Trades};
+use crate::Effect;
 use crate::settlement::{Signed, is_due};
-use crate::{Effect, Output};
 
 /// The pause after the log refused a settlement. Each retry validates a whole round of them.
 const RETRY_MS: u64 = 20;
@@ -24,7 +24,7 @@ impl Submitter {
             return;
         }
         let due = trades.settle(cx);
-        cx.outputs.extend(due.into_iter().map(output));
+        cx.effects.extend(due.into_iter().map(output));
     }
 
     /// A leader submits offers that live too long to be answered, so that the log ends them and both sides learn it. If
@@ -39,14 +39,14 @@ impl Submitter {
             && is_due(request.first().expires_ms, false, log_now)
             && cx.accounts.review(log_now, &request).is_ok()
         {
-            cx.outputs.push_back(output(request));
+            cx.effects.push_back(output(request));
         }
     }
 }
 
-fn output(signed: Signed) -> Output {
+fn output(signed: Signed) -> Effect {
     match signed {
-        Signed::Single(single) => Output::Effect(Effect::Settle(*single)),
-        Signed::Batch(batch) => Output::Settle(*batch),
+        Signed::Single(single) => Effect::Settle(*single),
+        Signed::Batch(batch) => Effect::SettleBatch(*batch),
     }
 }

@@ -80,7 +80,7 @@ fn new_ledger(cx: &Context) -> Ledger {
         cluster: cx.config.cluster(),
         session: Arc::clone(&cx.session),
     };
-    Ledger::with_batches(cx.config.trades.clone(), me)
+    Ledger::new(cx.config.trades.clone(), me)
 }
 
 impl Trading {
@@ -162,7 +162,7 @@ impl Trading {
     /// Restores the orders of an earlier incarnation.
     pub(super) fn restore(&mut self, now: u64, log: &impl Applied) {
         if let Some(index) = self.cx.disk.told() {
-            self.handle(now, log, Event::PhaseSummary(index));
+            self.handle(now, log, Event::Reported(index));
         }
         match self.outbox.current() {
             Ok(intents) if intents.is_empty() => {}

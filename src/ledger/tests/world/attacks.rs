@@ -156,7 +156,7 @@ fn request(
     FrameSigner::new(cluster(), Token(3), Incarnation(1)).sign(&key(3), None, &message)
 }
 
-fn sent_frames(effects: &[Effect]) -> Vec<Vec<u8>> {
+fn sent(effects: &[Effect]) -> Vec<Vec<u8>> {
     let frame = |effect: &Effect| match effect {
         Effect::Spread { frame, .. } => Some(frame.clone()),
         _ => None,
@@ -181,7 +181,7 @@ fn asks(effects: &[Effect]) -> usize {
 fn first_closed(lead: &mut Node, honest: &mut Node, until: u64) -> Option<Token> {
     for now in (160..until).step_by(20) {
         let mut effects = lead.tick(now);
-        for frame in sent_frames(&honest.tick(now)) {
+        for frame in sent(&honest.tick(now)) {
             effects.extend(lead.hear(now, &frame));
         }
         for effect in effects {
@@ -216,7 +216,7 @@ fn first_closed(lead: &mut Node, honest: &mut Node, until: u64) -> Option<Token>
 /// Node 3 sends node 2 and the leader different messages with one number, and with this clock.
 fn equivocated(after: &[(u64, u64, u64)]) {
     let (mut lead, mut honest) = (Node::new(1, 1), Node::new(2, 1));
-    let answer = sent_frames(&honest.hear(10, &request(1, 2, 1_000, SOON, &[])));
+    let answer = sent(&honest.hear(10, &request(1, 2, 1_000, SOON, &[])));
     assert_eq!(answer.len(), 1, "2 answers");
     lead.hear(12, &answer[0]);
     lead.hear(150, &request(1, 2, 2_000, SOON, after));
@@ -224,7 +224,7 @@ fn equivocated(after: &[(u64, u64, u64)]) {
     assert_eq!(closed, Some(Token(3)));
     lead.tick(11_000);
     for now in (11_000..60_000).step_by(100) {
-        for frame in sent_frames(&honest.tick(now)) {
+        for frame in sent(&honest.tick(now)) {
             lead.hear(now, &frame);
         }
         let closes = lead.tick(now);
@@ -232,11 +232,7 @@ fn equivocated(after: &[(u64, u64, u64)]) {
         assert!(!closes, "nobody else is closed");
     }
     assert_eq!((lead.at(2), lead.ledger.buffered()), (1, 0));
-    assert_eq!(
-        sent_frames(&honest.sell(60_000, 1)).len(),
-        1,
-        "2 may still trade"
-    );
+    assert_eq!(sent(&honest.sell(60_000, 1)).len(), 1, "2 may still trade");
 }
 
 #[test]
@@ -268,9 +264,9 @@ fn a_false_message_to_one_member_silences_no_honest_member() {
             honest.tick(now);
         }
         assert_eq!(honest.at(3), number, "2 believes it");
-        let offered = sent_frames(&honest.sell(end, 1));
+        let offered = sent(&honest.sell(end, 1));
         lead.tick(end);
-        let answered = sent_frames(&lead.hear(end, &offered[0])).len();
+        let answered = sent(&lead.hear(end, &offered[0])).len();
         assert_eq!(answered, 1, "{number}, {says_so}: 1 answers 2");
     }
 }
@@ -285,13 +281,13 @@ fn a_member_that_received_many_private_messages_is_not_silenced() {
         honest.hear(10, &request(sequence, 1, 1, SOON, &[]));
     }
     assert_eq!(honest.at(3), last);
-    lead.hear(30, &sent_frames(&honest.sell(20, 1))[0]);
+    lead.hear(30, &sent(&honest.sell(20, 1))[0]);
     assert_eq!(lead.refused("implausible clock"), 1, "1 knows of none");
     let closed = first_closed(&mut lead, &mut honest, 13_000);
     assert_eq!(closed, Some(Token(3)));
     for now in (13_000..16_000).step_by(100) {
         lead.tick(now);
-        for frame in sent_frames(&honest.tick(now)) {
+        for frame in sent(&honest.tick(now)) {
             lead.hear(now, &frame);
         }
     }
@@ -302,7 +298,7 @@ fn a_member_that_received_many_private_messages_is_not_silenced() {
 #[test]
 fn two_offers_with_one_number_are_kept_with_both_signatures() {
     let (mut one, mut two) = (Node::new(1, 1), Node::new(2, 1));
-    let answer = sent_frames(&two.hear(10, &request(1, 2, 1_000, SOON, &[])));
+    let answer = sent(&two.hear(10, &request(1, 2, 1_000, SOON, &[])));
     one.hear(12, &answer[0]);
     one.hear(150, &request(1, 2, 2_000, SOON, &[]));
     let (token, proof) = one.ledger.contradictions().next().unwrap();
@@ -330,7 +326,7 @@ fn two_offers_with_one_number_are_kept_with_both_signatures() {
 fn a_message_that_is_signed_anew_is_the_same_message() {
     let mut two = Node::new(2, 1);
     let frame = request(1, 2, 1_000, SOON, &[]);
-    assert_eq!(sent_frames(&two.hear(10, &frame)).len(), 1, "2 answers");
+    assert_eq!(sent(&two.hear(10, &frame)).len(), 1, "2 answers");
     let (cluster, me) = (cluster(), Token(2));
     let opener = Opener { cluster, me };
     let message = opener.open(&frame, &All, &mut Windows::default());
@@ -348,7 +344,7 @@ fn a_message_that_is_signed_anew_is_the_same_message() {
 #[test]
 fn credits_stay_reserved_if_the_local_clock_is_ahead_of_the_leaders() {
     let mut two = Node::new(2, 1);
-    let promised = sent_frames(&two.hear(10, &request(1, 2, 60_000, SOON, &[])));
+    let promised = sent(&two.hear(10, &request(1, 2, 60_000, SOON, &[])));
     assert_eq!(promised.len(), 1);
     let facts = Facts {
         wall_ms: SOON + 20_000,
@@ -369,7 +365,7 @@ fn credits_stay_reserved_if_the_local_clock_is_ahead_of_the_leaders() {
 #[test]
 fn the_counterparty_of_an_equivocated_offer_learns_that_it_will_not_settle() {
     let (mut one, mut two) = (Node::new(1, 1), Node::new(2, 1));
-    let agreed = sent_frames(&two.hear(10, &request(1, 2, 2_000, SOON, &[])));
+    let agreed = sent(&two.hear(10, &request(1, 2, 2_000, SOON, &[])));
     assert_eq!(
         (agreed.len(), two.ledger.reserved(&two.accounts)),
         (1, Wh(2_000))
@@ -389,7 +385,7 @@ fn the_counterparty_of_an_equivocated_offer_learns_that_it_will_not_settle() {
     };
     assert_eq!(told.iter().filter(outdone).count(), 1, "{told:?}");
     assert!(
-        told.contains(&Effect::PhaseSummary(9)),
+        told.contains(&Effect::Reported(9)),
         "not again after a restart"
     );
     assert_eq!(two.ledger.reserved(&two.accounts), Wh(0));
@@ -413,7 +409,7 @@ fn ten_thousand_offers_of_one_member_do_not_crowd_out_others() {
     assert_eq!(open(&two, 3), most);
     assert!(two.ledger.buffered() <= Settings::default().held_per_author_max);
     let mut one = Node::new(1, 3);
-    let offered = sent_frames(&one.sell(20, 2));
+    let offered = sent(&one.sell(20, 2));
     let answered = two.hear(30, &offered[0]);
     let accepts = |e: &Effect| matches!(e, Effect::Notification(Notification::Answered(_, reply)) if *reply == synod_wire::trade::Reply::Accepted);
     assert!(answered.iter().any(accepts), "{answered:?}");
@@ -458,13 +454,9 @@ fn skip_ignores_a_sequence_number_that_only_another_member_claims() {
         follower.tick(now);
     }
     assert_eq!((follower.at(2), follower.ledger.buffered()), (0, 0));
-    let offered = sent_frames(&follower.sell(40_000, 2));
+    let offered = sent(&follower.sell(40_000, 2));
     two.tick(40_000);
-    assert_eq!(
-        sent_frames(&two.hear(40_000, &offered[0])).len(),
-        1,
-        "2 answers"
-    );
+    assert_eq!(sent(&two.hear(40_000, &offered[0])).len(), 1, "2 answers");
 }
 
 #[test]
@@ -473,16 +465,12 @@ fn an_endless_offer_is_not_answered_and_reserves_nothing() {
     let last = EPOCH_MS + OFFER_TTL_MAX_MS;
     for (sequence, expires_ms) in [(1, u64::MAX), (2, last + 11)] {
         let effects = two.hear(10, &request(sequence, 2, 99_000, expires_ms, &[]));
-        assert_eq!(sent_frames(&effects).len(), 0);
+        assert_eq!(sent(&effects).len(), 0);
     }
     assert_eq!(two.refused("offer"), 2);
     assert_eq!(two.ledger.reserved(&two.accounts), Wh(0));
     let effects = two.hear(10, &request(3, 2, 99_000, last + 10, &[]));
-    assert_eq!(
-        sent_frames(&effects).len(),
-        1,
-        "the longest one is answered"
-    );
+    assert_eq!(sent(&effects).len(), 1, "the longest one is answered");
     assert_eq!(two.ledger.reserved(&two.accounts), Wh(99_000));
     // The log decides another offer with this id, so this one is never decided.
     two.tick(OFFER_TTL_MAX_MS + 20_000);
@@ -542,9 +530,9 @@ fn a_baseline_counts_only_for_members_and_within_the_logs_bound() {
         let (mut joiner, mut two) = (Node::new(1, 3), Node::new(2, 3));
         joiner.tell(1, Event::Baseline(lie));
         assert_eq!(joiner.ledger.clock(), &Clock::default());
-        let offered = sent_frames(&joiner.sell(2, 2));
+        let offered = sent(&joiner.sell(2, 2));
         assert_eq!(offered.len(), 1, "there is room in its clock");
-        assert_eq!(sent_frames(&two.hear(3, &offered[0])).len(), 1, "2 answers");
+        assert_eq!(sent(&two.hear(3, &offered[0])).len(), 1, "2 answers");
     }
     let mut joiner = Node::new(1, 3);
     joiner.tell(1, Event::Baseline(clock(&[(2, 1, 1_500), (99, 1, 1)])));
@@ -604,11 +592,7 @@ fn an_old_outbox_pays_nothing_twice() {
         }]),
     );
     for now in (20..2_000).step_by(20) {
-        assert_eq!(
-            sent_frames(&one.tick(now)).len(),
-            0,
-            "nothing is offered anew"
-        );
+        assert_eq!(sent(&one.tick(now)).len(), 0, "nothing is offered anew");
     }
     assert_eq!(one.accounts.balance(Token(1)), Some(Wh(99_970)));
     assert_eq!(one.ledger.reserved(&one.accounts), Wh(0));
@@ -631,7 +615,7 @@ fn a_retried_request_is_offered_once() {
     let offer = offered(&ask(1, named("a")));
     let again = Notification::AskedBefore { ticket: 2, offer };
     assert_eq!(ask(2, named("a")), [Effect::Notification(again)]);
-    assert_eq!(sent_frames(&ask(3, named("b"))).len(), 1, "another wish");
+    assert_eq!(sent(&ask(3, named("b"))).len(), 1, "another wish");
 }
 
 /// No leader receives the offer, so it is repeated until one does.
@@ -639,14 +623,14 @@ fn a_retried_request_is_offered_once() {
 fn an_offer_is_repeated_more_slowly_as_soon_as_it_is_answered() {
     let copies = |answered: bool| -> Vec<u64> {
         let (mut one, mut two) = (Node::new(1, 3), Node::new(2, 3));
-        let request = sent_frames(&one.sell(10, 2)).remove(0);
+        let request = sent(&one.sell(10, 2)).remove(0);
         if answered {
-            let answer = sent_frames(&two.hear(12, &request)).remove(0);
+            let answer = sent(&two.hear(12, &request)).remove(0);
             one.hear(14, &answer);
         }
         let times = (20..60_000).step_by(20);
         times
-            .filter(|now| sent_frames(&one.tick(*now)).contains(&request))
+            .filter(|now| sent(&one.tick(*now)).contains(&request))
             .collect()
     };
     assert_eq!(copies(false)[..6], [320, 620, 920, 1_220, 1_520, 3_020]);
@@ -669,11 +653,7 @@ fn session_whose_trade_ids_are_already_in_the_log_makes_no_offers() {
     let settled = one.accounts.settle(1, EPOCH_MS, &settlement);
     assert_eq!(settled, Judgement::Decided(Decision::Settled));
     one.tick(20);
-    assert_eq!(
-        sent_frames(&one.sell(30, 2)).len(),
-        1,
-        "whoever said it goes on"
-    );
+    assert_eq!(sent(&one.sell(30, 2)).len(), 1, "whoever said it goes on");
     one.ledger = machine(1);
     one.tick(40);
     let (ticket, why) = (1, Declined::Closed);
@@ -687,7 +667,7 @@ fn a_leader_settles_in_the_order_in_which_answers_were_given() {
     let (mut lead, mut two) = (Node::new(1, 1), Node::new(2, 1));
     let mut offers = Vec::new();
     for effects in [two.sell(10, 3), two.sell(10, 3)] {
-        lead.hear(20, &sent_frames(&effects)[0]);
+        lead.hear(20, &sent(&effects)[0]);
         offers.push(offered(&effects));
     }
     let answered = |sequence, offer: Offer| {

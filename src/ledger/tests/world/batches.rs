@@ -4,7 +4,7 @@ use crate::log::Entry;
 use crate::world::{CREDIT, Mode, Only, World, cluster};
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use synod_ledger::{Decision, Event, Order, Output, Query, Settings, TradeDecision, TradeRecord};
+use synod_ledger::{Decision, Event, Order, Query, Settings, TradeDecision, TradeRecord};
 use synod_wire::batch::BatchFrame;
 use synod_wire::signed::Opener;
 use synod_wire::terms::{Note, OrderKey, Price};
@@ -55,19 +55,6 @@ impl World {
             let ledger = node.ledger.as_mut().unwrap();
             ledger.receive(now, &node.accounts, frame.clone());
         });
-    }
-
-    pub fn perform_batched(&mut self, token: Token, output: Output) {
-        assert!(self.mode != Mode::Single, "{output:?}");
-        let outbox = &mut self.node(token).outbox;
-        match output {
-            Output::Added(intents) => outbox.extend(intents),
-            Output::Removed(ids) => {
-                outbox.retain(|line| line.offered.is_none_or(|offer| !ids.contains(&offer.id)));
-            }
-            Output::Settle(batch) => self.propose(token, Entry::Batches(vec![batch])),
-            other => panic!("unknown output {other:?}"),
-        }
     }
 
     /// The ledger's running totals and its changes to the outbox must agree with its open trades.

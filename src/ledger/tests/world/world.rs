@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroUsize;
 use std::sync::Arc;
 use synod_ledger::{
-    Accounts, Effect, Event, Facts, Heard, Hearsay, Identity, Intent, Ledger, Order, Output,
-    Session, Settings, Window,
+    Accounts, Effect, Event, Facts, Heard, Hearsay, Identity, Intent, Ledger, Order, Session,
+    Settings, Window,
 };
 use synod_wire::batch::{BatchFrame, is_batch};
 use synod_wire::signed::{FrameSigner, Opener, Sessions, Windows};
@@ -67,7 +67,7 @@ pub enum Due {
 /// How the nodes trade.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Mode {
-    /// One by one, at every level.
+    /// One by one, as at feature level 1.
     Single,
     /// In batches, once the level has been raised.
     BatchesLater,
@@ -231,13 +231,10 @@ impl World {
         node.judge = Checker::default();
         node.skipped = 0;
         node.ticked_at_entry = 0;
-        node.ledger = Some(match mode {
-            Mode::Single => Ledger::new(settings, me),
-            Mode::BatchesLater | Mode::Batches => Ledger::with_batches(settings, me),
-        });
+        node.ledger = Some(Ledger::new(settings, me));
         let (intents, told) = (node.outbox.clone(), node.told);
         if let Some(told) = told {
-            self.tell(token, Event::PhaseSummary(told));
+            self.tell(token, Event::Reported(told));
         }
         if !intents.is_empty() {
             self.tell(token, Event::Restore(intents));
@@ -474,7 +471,7 @@ impl World {
         input(self);
         let node = self.nodes.get_mut(&token).unwrap();
         let ledger = node.ledger.as_mut().unwrap();
-        let outputs: Vec<Output> = std::iter::from_fn(|| ledger.poll_output()).collect();
+        let effects: Vec<Effect> = std::iter::from_fn(|| ledger.poll()).collect();
         let (clock, skipped) = (ledger.clock().clone(), ledger.stats().skipped);
         // A gap was skipped in this step, so its messages cannot be told apart from delivered ones.
         let blind = node.skipped != skipped || self.forged;
@@ -483,8 +480,8 @@ impl World {
             node.judge.take_over(&clock);
         }
         let mut not_taken = Vec::new();
-        for output in outputs {
-            if let (Output::Effect(Effect::Notification(notification)), false) = (&output, blind) {
+        for output in effects {
+            if let (Effect::Notification(notification), false) = (&output, blind) {
                 let node = self.nodes.get_mut(&token).unwrap();
                 let me = (token, node.incarnation);
                 node.judge
@@ -499,10 +496,9 @@ impl World {
             // As in the driver, no settlement overtakes one that was dropped.
             let is_full = !not_taken.is_empty() || !self.has_place();
             match output {
-                Output::Effect(Effect::Settle(s)) if is_full => not_taken.push(s.offer.id),
-                Output::Settle(batch) if is_full => not_taken.extend(batch.ids()),
-                Output::Effect(effect) => self.perform(token, effect),
-                other => self.perform_batched(token, other),
+                Effect::Settle(s) if is_full => not_taken.push(s.offer.id),
+                Effect::SettleBatch(batch) if is_full => not_taken.extend(batch.ids()),
+                effect => self.perform(token, effect),
             }
         }
         self.check_totals(token);
@@ -539,7 +535,7 @@ impl World {
                 node.outbox = intents;
             }
             Effect::Note(intents) => self.node(token).outbox = intents,
-            Effect::PhaseSummary(index) => self.node(token).told = Some(index),
+            Effect::Reported(index) => self.node(token).told = Some(index),
             Effect::Spread { frame, .. } => {
                 if is_batch(&frame) {
                     let is_raised = self.mode == Mode::Batches || self.log.is_raised();
@@ -582,6 +578,12 @@ impl World {
                 let frame = frame_signer.sign(&node.key, Some(to), &base);
                 self.send(token, to, &frame);
             }
+            Effect::Added(intents) => self.node(token).outbox.extend(intents),
+            Effect::Removed(ids) => self
+                .node(token)
+                .outbox
+                .retain(|line| line.offered.is_none_or(|offer| !ids.contains(&offer.id))),
+            Effect::SettleBatch(batch) => self.propose(token, Entry::Batches(vec![batch])),
             Effect::Settle(settlement) => self.propose(token, Entry::Settle(settlement)),
             Effect::Close {
                 token: author,

@@ -5,7 +5,7 @@ use crate::datadir::{Outbox, Unsynced};
 use crate::driver::context::Applied;
 use crate::driver::outbound::{Network, Outbound, Route};
 use synod_election::{Cluster, Health};
-use synod_ledger::{Effect, Notification, Output};
+use synod_ledger::{Effect, Notification};
 use synod_wire::message::Kind;
 use synod_wire::{Message, Offer};
 
@@ -27,28 +27,25 @@ impl Trading {
         }
         // No settlement may overtake one that found the queue full.
         let mut not_taken = Vec::new();
-        while let Some(output) = self.ledger.poll_output() {
+        while let Some(output) = self.ledger.poll() {
             match output {
-                Output::Added(intents) => self.save(now, |outbox| outbox.add(&intents)),
-                Output::Removed(ids) => self.save(now, |outbox| outbox.remove(&ids)),
-                Output::Settle(batch) => {
+                Effect::SettleBatch(batch) => {
                     if !not_taken.is_empty() || !self.proposals.settle_batch(batch.clone()) {
                         not_taken.extend(batch.ids());
                     }
                 }
-                Output::Effect(Effect::Settle(settlement)) => {
+                Effect::Settle(settlement) => {
                     if !not_taken.is_empty() || !self.proposals.settle(settlement) {
                         not_taken.push(settlement.offer.id);
                     }
                 }
-                Output::Effect(Effect::Notification(notification)) => {
+                Effect::Notification(notification) => {
                     self.trace(log, &notification);
                     if let Some(notification) = self.hold(now, log, notification) {
                         self.notify(now, cluster, &notification);
                     }
                 }
-                Output::Effect(effect) => self.perform_effect(now, effect, outbound).await,
-                _ => unreachable!("the ledger has no other output"),
+                effect => self.perform_effect(now, effect, outbound).await,
             }
         }
         self.ledger.not_taken(now, &not_taken);
@@ -68,7 +65,9 @@ impl Trading {
         match effect {
             Effect::Keep(intents) => self.save(now, |outbox| outbox.keep(&intents)),
             Effect::Note(intents) => self.save(now, |outbox| outbox.note(&intents)),
-            Effect::PhaseSummary(index) => self.reported = Some(index),
+            Effect::Added(intents) => self.save(now, |outbox| outbox.add(&intents)),
+            Effect::Removed(ids) => self.save(now, |outbox| outbox.remove(&ids)),
+            Effect::Reported(index) => self.reported = Some(index),
             // The ledger repeats them.
             Effect::Spread { .. } | Effect::Relay { .. } if self.save_at.is_some() => {}
             Effect::Spread { kind, frame } => {
@@ -98,7 +97,9 @@ impl Trading {
                 incarnation,
                 last,
             } => self.proposals.close(token, incarnation, last),
-            Effect::Settle(_) | Effect::Notification(_) => unreachable!("`perform` handles these"),
+            Effect::Settle(_) | Effect::SettleBatch(_) | Effect::Notification(_) => {
+                unreachable!("`perform` handles these")
+            }
         }
     }
 
