@@ -10,6 +10,7 @@ use crate::support::{SYNOD, build, client_for, eventually, free_port, turn};
 use anyhow::{Context, Result, ensure};
 use reqwest::Method;
 use serde_json::{Value, json};
+use std::io::Write;
 use std::time::Duration;
 use synod_client::{Client, Config, Credentials, Etcd, EtcdError, EtcdMethod};
 use synod_etcd::pb;
@@ -239,4 +240,52 @@ async fn an_admitted_application_uses_the_cluster_on_localhost() -> Result<()> {
     admission::removal_ends_streams_and_keeps_data(&up, &sidecar).await?;
     trust::relayed_evidence_does_not_vouch_for_a_connection(&up).await?;
     trust::a_hash_counts_from_its_delay_until_its_removal(&up).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_connection_that_outlives_a_cold_start_serves_nothing_after_it() -> Result<()> {
+    let _turn = turn().await;
+    let mut up = Up::launch(build().into(), 3, &[], &["--apps", "1"])?;
+    up.ready().await?;
+    let agent = Credentials::Agent(up.dir.path().join("agents/app1.sock"));
+    let mut config = crate::guard::client::config(&up)?;
+    config.nodes.truncate(1);
+    let etcd = Etcd::new(&Client::connect(config, agent).await?);
+    let request = pb::RangeRequest {
+        key: "a".into(),
+        ..Default::default()
+    };
+    let read = async || {
+        etcd.call::<pb::RangeResponse>(EtcdMethod::Range, &request)
+            .await
+    };
+    read().await?;
+    let before = up.get(1, "status").await?["cold_starts"].take();
+
+    let mut prompt = up.child.stdin.as_ref().context("a pipe")?;
+    writeln!(prompt, "kill 2\nkill 3")?;
+    eventually(WITHIN, "the outage", async || {
+        ensure!(up.children().len() == 1, "{}", up.out());
+        Ok(())
+    })
+    .await?;
+    writeln!(prompt, "start 2\nstart 3")?;
+    eventually(WITHIN, "the cold start", async || {
+        let status = up.get(1, "status").await?;
+        ensure!(
+            status["cold_starts"] != before && status["can_write"] == true,
+            "{status}"
+        );
+        Ok(())
+    })
+    .await?;
+    let refusal = read().await;
+    assert!(
+        matches!(
+            refusal,
+            Err(EtcdError::Failed(synod_client::Error::Interrupted { .. }))
+        ),
+        "{refusal:?}"
+    );
+    Ok(())
 }

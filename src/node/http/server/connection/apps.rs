@@ -1,5 +1,6 @@
 //! Whether an identified application may use the node. The contract owner's decision in the log overrides `--app-ids`.
 
+use super::socket::WriteCheck;
 use crate::http::backend::Backend;
 use crate::http::node::{NodeBackend, RETRY_AFTER_S};
 use crate::http::request::not_now;
@@ -72,6 +73,18 @@ impl AppAccess {
     fn is_from(&self, kms: Option<&str>) -> bool {
         let roots = self.policy.roots_of(kms.unwrap_or(AppPolicy::DEFAULT_KMS));
         roots.is_some_and(|it| it.contains(&self.root))
+    }
+
+    /// Returns a check that fails from the next cold start or recovery on. A client verifies these counts once for each
+    /// connection, so the connection must not carry anything from a later state.
+    pub(super) fn history_check(&self) -> WriteCheck {
+        let node = self.node.clone();
+        let history = move || {
+            let log = node.as_ref()?.replica()?;
+            Some(log.read_local(|state| (state.log.cold_starts, state.log.recoveries)))
+        };
+        let first = history();
+        Box::new(move || history() == first)
     }
 
     /// The response to an application that is not admitted. A node that is catching up may not know better yet.

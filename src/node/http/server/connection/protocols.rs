@@ -89,7 +89,8 @@ pub(super) async fn serve(
     slot: Arc<Slot>,
     served: Served,
 ) {
-    let (stream, is_http2) = (Socket::new(stream), is_http2 && served.speaks_http2);
+    let (mut stream, is_http2) = (Socket::new(stream), is_http2 && served.speaks_http2);
+    stream.check = served.app.as_ref().map(AppAccess::history_check);
     let (app, watched) = (served.app.clone(), Arc::clone(&slot));
     let revoked = async move {
         match app {

@@ -22,9 +22,13 @@ pub(super) struct Writes {
     pub is_aborted: AtomicBool,
 }
 
+/// Says whether the connection may still send. It runs after a response has been produced, and before it is written.
+pub(super) type WriteCheck = Box<dyn Fn() -> bool + Send>;
+
 pub(super) struct Socket<S> {
     stream: S,
     pub writes: Arc<Writes>,
+    pub check: Option<WriteCheck>,
     timeout: Option<Pin<Box<Sleep>>>,
 }
 
@@ -33,6 +37,7 @@ impl<S: Unpin> Socket<S> {
         Self {
             stream,
             writes: Arc::default(),
+            check: None,
             timeout: None,
         }
     }
@@ -42,7 +47,8 @@ impl<S: Unpin> Socket<S> {
         context: &mut Context<'_>,
         write: impl FnOnce(Pin<&mut S>, &mut Context<'_>) -> Poll<io::Result<T>>,
     ) -> Poll<io::Result<T>> {
-        if self.writes.is_aborted.load(Ordering::Acquire) {
+        let is_refused = self.check.as_ref().is_some_and(|passes| !passes());
+        if is_refused || self.writes.is_aborted.load(Ordering::Acquire) {
             return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
         }
         let result = write(Pin::new(&mut self.stream), context);
