@@ -1,4 +1,5 @@
-//! A client of the dstack guest agent, which provides keys, quotes and instance information over a Unix socket.
+//! A client of the dstack guest agent, which provides keys, quotes and instance information over a Unix socket. It
+//! touches only the agent's socket, and the files and variables that say where that is.
 //!
 //! Responses are bounded, validated and converted to types here, so callers never see hex. The client needs only
 //! `GetKey`, `GetTlsKey`, `GetQuote`, `Info` and `Version` of agent 0.5.7. It verifies no evidence: `synod-attest`

@@ -1,4 +1,5 @@
-//! The HTTP API of a node, as both the server and its clients see it: JSON types, error codes and a [`Client`].
+//! The HTTP API of a node, as both the server and its clients see it: JSON types, error codes and a [`Client`]. The
+//! client touches the network, and the types touch nothing.
 
 pub mod client;
 pub mod errors;

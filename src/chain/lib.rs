@@ -1,5 +1,6 @@
 //! The client of the membership contract. Its layers are `rpc` (transport), `read` and `write` (transactions), and each
-//! uses only those before it. [`anchor`], [`transaction`] and the owners' modules combine them.
+//! uses only those before it. [`anchor`], [`transaction`] and the owners' modules combine them. It touches the RPC
+//! endpoints, the clock and keystore files.
 //!
 //! Responses are checked where possible: chain id, code, digests, hashes and log addresses. Every request has a timeout
 //! and every response a size limit. A view is read at one block hash. The caller waits for confirmations and decides
@@ -32,7 +33,7 @@ pub use read::voters::Tenure;
 pub use read::{Chain, ChainSettings, allow_list, follow, probe};
 pub use read::{elections::ElectionRecord, getters::TokenState};
 pub use rpc::{Pace, RequestCount, shown, urgent, waiting_out_outages};
-pub use tls::{ClientIdentity, Roots, SCHEMES, pinned_client};
+pub use tls::{ClientIdentity, Roots, SCHEMES, TlsError, pinned_client};
 pub use write::budget::{Budget, Spent};
 pub use write::membership::{Prices, Registered, Registration};
 pub use write::rates::Rates;

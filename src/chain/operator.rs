@@ -13,7 +13,7 @@ use std::time::Duration;
 use synod_wire::ballot::Domain;
 use synod_wire::{Address, Incarnation, Token};
 
-pub use crate::write::keystore::{Keystore, open_keystore};
+pub use crate::write::keystore::{Keystore, KeystoreError};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -246,14 +246,23 @@ pub async fn votes(chain: &Chain) -> Result<(u64, u64), ChainError> {
 }
 
 /// Parses an address, with or without `0x`. Mixed case must be a valid checksum (EIP-55).
-pub fn account(text: &str) -> Result<Address, String> {
+pub fn account(text: &str) -> Result<Address, BadAccount> {
     let text = synod_input::value(text);
     let text = text.strip_prefix("0X").unwrap_or(text);
-    let address: Address = text
-        .parse()
-        .map_err(|_| "not an address. Write 40 hex digits, with or without 0x")?;
-    synod_input::checksum(text).map_err(|why| why.to_string())?;
+    let address: Address = text.parse().map_err(|_| BadAccount::NotHex)?;
+    synod_input::checksum(text)?;
     Ok(address)
+}
+
+/// Why a text is not an account's address.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum BadAccount {
+    /// It is not 20 bytes of hex.
+    #[error("not an address. Write 40 hex digits, with or without 0x")]
+    NotHex,
+    /// Its letter case does not match EIP-55.
+    #[error(transparent)]
+    Checksum(#[from] synod_input::WrongChecksum),
 }
 
 /// What the contract was made with, and where its first block is.

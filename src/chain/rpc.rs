@@ -127,11 +127,14 @@ impl Rpc {
             let why = format!("this build supports only {}", SCHEMES.join(" and "));
             return Err(refused(shown, why));
         }
-        let client = roots.client().and_then(|client| {
-            let client = client.timeout(timeout).connect_timeout(timeout);
-            let client = client.pool_idle_timeout(IDLE_MAX);
-            client.build().map_err(|error| error.to_string())
-        });
+        let client = roots
+            .client()
+            .map_err(|why| why.to_string())
+            .and_then(|client| {
+                let client = client.timeout(timeout).connect_timeout(timeout);
+                let client = client.pool_idle_timeout(IDLE_MAX);
+                client.build().map_err(|error| error.to_string())
+            });
         let client = client.map_err(|why| refused(shown.clone(), why))?;
         let shared = Shared {
             client,

@@ -1,5 +1,6 @@
 //! The command line: arguments, dispatch, output and the small commands. The larger ones are in the crates `guard`,
-//! `deploy`, `import`, `audit` and `demo`, which take typed options and do not use clap.
+//! `deploy`, `import`, `audit` and `demo`, which take typed options and do not use clap. It touches the terminal, the
+//! environment, the files that users name, and the network.
 
 mod api;
 mod args;

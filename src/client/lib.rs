@@ -1,11 +1,12 @@
 //! A client for rollback-proof counters. `docs/sidecar.md` is the guide, and `examples/tickets.rs` is a whole program.
+//! It touches the guest agent, the nodes, the chain, the sources of collateral, and the files of a [`Store`].
 //!
 //! [`Client`] creates, reads and advances counters. [`Store`] builds on it, and keeps a program's state in files that
 //! cannot be rolled back. [`Etcd`] reaches the application's keys through an attested node.
 //!
 //! The client trusts neither the network nor any single node. It accepts an answer only if it repeats the request with
-//! its random nonce, and a majority of the cluster has signed it with keys whose evidence meets the caller's policy.
-//! An application's writes also carry a MAC under its own key, so that no node can write in its name.
+//! its random nonce, and a majority of the cluster has signed it with keys whose evidence meets the caller's policy. An
+//! application's writes also carry a MAC under its own key, so that no node can write in its name.
 
 mod answer;
 mod client;
@@ -37,3 +38,10 @@ pub use volume::{
     Volume, VolumeAnchor, VolumeAnswer, VolumeBackups, VolumeEntry, VolumeReading, VolumeSummary,
     VolumeWrite,
 };
+
+/// Locks a mutex, also after another thread has panicked with it.
+fn lock<T>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {
+    mutex
+        .lock()
+        .unwrap_or_else(std::sync::PoisonError::into_inner)
+}

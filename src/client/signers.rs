@@ -8,10 +8,11 @@ mod following;
 
 use crate::config::Config;
 use crate::error::Error;
+use crate::lock;
 use crate::transport::{Node, Transport};
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 use synod_attest::Document;
 use synod_attest::policy::follow::Boot;
@@ -127,7 +128,7 @@ impl Signers {
         let platform = platform.filter(|_| signer.verdict.is_admissible());
         let platform = platform.ok_or_else(|| untrusted(&signer.verdict))?;
         let until = now.saturating_add(policy.verdict_lifetime_s);
-        let mut cache = self.lock();
+        let mut cache = lock(&self.admitted);
         cache.retain(|(known, _)| known.session != voter.session);
         if cache.len() >= VOTERS_MAX {
             cache.pop_front();
@@ -144,15 +145,11 @@ impl Signers {
         let is_current = |(signer, lifetime): &&(Signer, Lifetime)| {
             (signer.token, signer.session) == (voter.token, voter.session) && lifetime.includes(now)
         };
-        let cache = self.lock();
+        let cache = lock(&self.admitted);
         cache
             .iter()
             .find(is_current)
             .map(|(signer, _)| signer.clone())
-    }
-
-    fn lock(&self) -> MutexGuard<'_, VecDeque<(Signer, Lifetime)>> {
-        self.admitted.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

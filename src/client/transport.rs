@@ -13,6 +13,7 @@ pub(crate) use nodes::Node;
 
 use crate::config::{Config, Credentials};
 use crate::error::Error;
+use crate::lock;
 use allowed_hashes::AllowedHashes;
 use channel::Contract;
 use connector::Connector;
@@ -21,7 +22,7 @@ use reqwest::header::HeaderMap;
 use reqwest::{Method, RequestBuilder, StatusCode, Url};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use synod_agent::Agent;
 use synod_attest::Document;
@@ -61,10 +62,6 @@ pub(crate) struct Transport {
     skipped: Mutex<BTreeMap<Token, Instant>>,
     timeout: Duration,
     pub app: Option<Address>,
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Transport {

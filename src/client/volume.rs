@@ -107,8 +107,6 @@ pub struct VolumeAnchor {
 /// One node's view of the scheduled backups. A position is the contract's term and a log index.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum VolumeBackups {
-    /// The node's release has only [`Volume::backup_ages`].
-    Unsupported,
     /// The node cannot list the backups at present.
     Unknown,
     /// The node has a recent listing, or schedules no backups.
@@ -301,14 +299,11 @@ impl Volume {
     pub async fn backup_positions(&self) -> Result<VolumeBackups, Error> {
         let attempt = |session: Arc<Session>| async move {
             let path = "/volumes/backup-positions";
-            let answer = self.commits.send(&session, Method::GET, path, Bytes::new());
-            let positions: Option<BackupPositions> = match answer.await? {
-                (StatusCode::OK, body) => {
-                    serde_json::from_slice(&body).map_err(|_| malformed(&session))?
-                }
-                (StatusCode::NOT_FOUND, _) => return Ok(VolumeBackups::Unsupported),
-                (status, body) => return Err(problem(session.channel.url(), status, &body)),
-            };
+            let answer = self
+                .commits
+                .fetch(&session, Method::GET, path, Bytes::new());
+            let positions: Option<BackupPositions> =
+                serde_json::from_slice(&answer.await?).map_err(|_| malformed(&session))?;
             Ok(
                 positions.map_or(VolumeBackups::Unknown, |it| VolumeBackups::Known {
                     now: it.now,

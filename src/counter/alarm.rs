@@ -35,7 +35,7 @@ pub enum AlarmKind {
     /// A membership is from an older block than the current one.
     MemberListWentBack,
     /// A membership is empty, is not sorted, or does not match its hash.
-    BadMemberList,
+    BadMembers,
     /// The counter is at its highest value.
     CounterFull,
     /// A settlement that no honest leader writes: invented, altered, or too early.
@@ -55,7 +55,7 @@ impl AlarmKind {
             Violation::TermWentBack => Some(Self::TermWentBack),
             Violation::SecondLeader => Some(Self::SecondLeader),
             Violation::MemberListWentBack => Some(Self::MemberListWentBack),
-            Violation::BadMemberList => Some(Self::BadMemberList),
+            Violation::BadMembers => Some(Self::BadMembers),
             _ => None,
         }
     }
@@ -71,7 +71,7 @@ impl AlarmKind {
             Self::ForeignAuthor => "foreign_author",
             Self::BadIncrement => "bad_increment",
             Self::MemberListWentBack => "roster_went_back",
-            Self::BadMemberList => "bad_roster",
+            Self::BadMembers => "bad_roster",
             Self::CounterFull => "counter_full",
             Self::WrongTrade(_) => "wrong_trade",
             Self::ForeignClose => "foreign_close",

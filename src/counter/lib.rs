@@ -1,5 +1,6 @@
 //! The built-in application: a counter with idempotency keys and client sessions, and the accounts of the ledger.
-//! [`Counter`] is its state machine, and [`Replica`] gives access to it in a running log.
+//! [`Counter`] is its state machine, and [`Replica`] gives access to it in a running log. The state machine is
+//! deterministic, and the crate does I/O only through the log.
 
 mod alarm;
 mod history;

@@ -213,15 +213,9 @@ fn invalid_entries_are_no_ops_with_an_alarm() {
             vec![genesis(), sessions(5, &[(1, 2)]), sessions(6, &[(1, 1)])],
             AlarmKind::MemberListWentBack,
         ),
-        (vec![genesis(), members(5, &[])], AlarmKind::BadMemberList),
-        (
-            vec![genesis(), members(5, &[2, 1])],
-            AlarmKind::BadMemberList,
-        ),
-        (
-            vec![genesis(), members(5, &[1, 1])],
-            AlarmKind::BadMemberList,
-        ),
+        (vec![genesis(), members(5, &[])], AlarmKind::BadMembers),
+        (vec![genesis(), members(5, &[2, 1])], AlarmKind::BadMembers),
+        (vec![genesis(), members(5, &[1, 1])], AlarmKind::BadMembers),
     ];
     for (bodies, kind) in table {
         let steps = u64::try_from(bodies.len()).unwrap();

@@ -2,7 +2,8 @@
 //!
 //! An [`Application`] lists the state machines of a log. [`Files`] opens its directory, [`Log`] runs Raft on it, and a
 //! [`Handle`] writes to and reads from one state machine. The log never elects a leader by itself: the node tells the
-//! [`Fence`] whom the contract has elected.
+//! [`Fence`] whom the contract has elected. It touches its own directory, the clock and tasks. It sends messages only
+//! through the transport that it is given.
 
 mod application;
 mod archive;

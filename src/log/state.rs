@@ -182,7 +182,7 @@ impl LogState {
             || !is_sorted
             || MemberKey::member_list_hash(members) != member_list_hash
         {
-            return Err(Violation::BadMemberList);
+            return Err(Violation::BadMembers);
         }
         let current = self.members.as_ref();
         // A replaced session never signs again, whichever block the entry names.

@@ -1,4 +1,4 @@
-//! Signed checkpoints, and Merkle proofs that a log contains an operation.
+//! Signed checkpoints, and Merkle proofs that a log contains an operation. It is pure, with no clock, file or network.
 //!
 //! A [`ProvenOperation`] leads from an [`Operation`] to the root of a [`Checkpoint`] that a majority of its voters has
 //! signed. This crate does not decide whether those voters are trustworthy: `synod-receipt` checks their evidence.

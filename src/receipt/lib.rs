@@ -1,7 +1,7 @@
 //! Receipts: an operation's proof, with the attestation evidence of the nodes that signed its checkpoint.
 //!
 //! A node makes one with [`Receipt::issue`], and a [`Verifier`] checks it without a network or a clock. A client that
-//! checks many answers calls [`verify_signer`] once for each signer instead.
+//! checks many answers calls [`verify_signer`] once for each signer instead. The crate is pure.
 
 mod file;
 mod history;

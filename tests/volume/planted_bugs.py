@@ -74,13 +74,13 @@ BUGS = [
         "retained.iter().any(|it| used.contains(it))",
         "false",
     ),
-    Bug("the collector ignores the ages of backups", "catalog.rs", "times.iter().any(|it| used.contains(it))", "false"),
     Bug("the collector trusts an incomplete list of backups", "catalog.rs", "*complete_to < until.position", "false"),
     Bug(
         "the collector takes unknown backups for none",
         "collector.rs",
         "ports.cluster.backups()?",
-        "match ports.cluster.backups()? { Backups::Unknown => Backups::Times(vec![]), it => it }",
+        "match ports.cluster.backups()? { Backups::Unknown => "
+        "Backups::Positions { now: Position::MAX, complete_to: Position::MAX, retained: vec![] }, it => it }",
     ),
     Bug("a restored pack stays retired", "collector.rs", "!is_live", "!is_live || pack.retired.is_some()"),
     Bug("listed packs count as orphans", "collector.rs", "!known.contains(id)", "true"),

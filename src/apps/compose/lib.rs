@@ -1,5 +1,5 @@
 //! Reads and edits Docker Compose files, and decides how guard runs a whole application. `docs/design/applications.md`
-//! describes the design.
+//! describes the design. It is pure: callers pass in the texts, and it touches no file, process or network.
 //!
 //! This crate is internal to Synod and has no stable API.
 

@@ -1,5 +1,6 @@
 //! `synod guard` runs a program only on the latest copy of its data directory (docs/rollback.md), and `synod sidecar`
-//! serves an application's namespace on loopback.
+//! serves an application's namespace on loopback. It touches processes, mounts, local files, the guest agent, the
+//! cluster, the chain and the bucket. Its decisions belong in `synod-volume`, where the simulation reaches them.
 //!
 //! This crate is internal to Synod and has no stable API.
 
@@ -28,3 +29,10 @@ pub mod volume;
 pub use approval::chain_id as approval_chain_id;
 pub use failure::{Exit, Failure};
 pub use options::Options;
+
+/// Locks a mutex, also after another thread has panicked with it.
+fn lock<T>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {
+    mutex
+        .lock()
+        .unwrap_or_else(std::sync::PoisonError::into_inner)
+}

@@ -23,3 +23,12 @@ pub struct Options {
     /// The program and its arguments. It is empty only with `--export`.
     pub program: Vec<OsString>,
 }
+
+/// What guard does with a volume instead of running a program.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Task {
+    /// A snapshot, or else the latest files.
+    Export(Option<u64>),
+    ListSnapshots,
+    Delete,
+}

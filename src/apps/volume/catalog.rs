@@ -7,8 +7,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// How long the bucket keeps what a recovery may have left behind.
 pub const HOLD_S: u64 = 30 * 86_400;
-/// Allows for the clocks of different nodes, where a node of release 0.4.0 gives only the ages of backups.
-const BACKUP_SLACK_S: u64 = 120;
 
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Catalog {
@@ -101,11 +99,6 @@ impl Lifetime {
             Backups::Positions { retained, .. } => {
                 let used = self.from.position..=until.position;
                 retained.iter().any(|it| used.contains(it))
-            }
-            Backups::Times(times) => {
-                let used =
-                    self.from.time_s.saturating_sub(BACKUP_SLACK_S)..=until.time_s + BACKUP_SLACK_S;
-                times.iter().any(|it| used.contains(it))
             }
         };
         if is_in_backup {

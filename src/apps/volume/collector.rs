@@ -51,7 +51,7 @@ impl Collector {
         let backups = ports.cluster.backups()?;
         let position = match backups {
             Backups::Positions { now, .. } => Some(now),
-            Backups::Times(_) | Backups::Unknown => None,
+            Backups::Unknown => None,
         };
         add_new_packs(image);
         let catalog = &mut image.catalog;

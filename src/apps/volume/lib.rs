@@ -1,8 +1,11 @@
 //! A file tree that is stored as a short log in the cluster and immutable, encrypted packs. `docs/design/volume.md`
-//! describes the design. This crate is internal to Synod and has no stable API.
+//! describes the design.
 //!
 //! A [`Volume`] is the state in memory, and never blocks. The procedures that wait for the network, in [`Follower`],
-//! [`Writer`], [`recovery`] and [`upkeep`], do so through [`Ports`], and never while they have [`Access`] to the volume.
+//! [`Writer`], [`recovery`] and [`upkeep`], do so through [`Ports`], and never while they have [`Access`] to the
+//! volume. The crate is pure: it reaches the cluster, the bucket and the clock only through those traits.
+//!
+//! This crate is internal to Synod and has no stable API.
 
 #![doc(hidden)]
 

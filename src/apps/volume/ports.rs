@@ -107,8 +107,6 @@ pub enum Backups {
         complete_to: Position,
         retained: Vec<Position>,
     },
-    /// When each was taken, by [`Reading::time_s`]. A node of release 0.4.0 gives no positions.
-    Times(Vec<u64>),
 }
 
 /// Changes to the objects that the cluster stores beside the counter.

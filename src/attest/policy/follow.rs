@@ -56,24 +56,55 @@ impl FollowRule {
     }
 }
 
+/// A processor that does not count.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("processor {} {cause}", hex::encode(.device))]
+pub struct DeviceRefused {
+    device: [u8; 32],
+    cause: DeviceCause,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+enum DeviceCause {
+    #[error("was removed from the contract")]
+    Removed,
+    #[error("is not on the contract's list")]
+    Unlisted,
+    #[error("is new, and counts from {}", utc(*.effective_at))]
+    Pending { effective_at: u64 },
+    #[error("has no event that added it")]
+    NeverAdded,
+    #[error("is of unknown age")]
+    UnknownAge,
+}
+
+/// Too few of the contract's voters have signed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "it needs the signatures of {needed} of the contract's {voters} voters on different processors, and has {found}"
+)]
+pub struct TooFewSigners {
+    needed: usize,
+    voters: usize,
+    found: usize,
+}
+
 /// Fails unless a processor counts. `is_listed` is the result of `allowedDeviceIds` at the block of `history`.
 /// `isAppAllowed` cannot replace it, because `allowAnyDevice` makes that skip the list without a delay.
 pub fn check_device(
     device: [u8; 32],
     is_listed: bool,
     history: &HashHistory,
-) -> Result<(), String> {
-    let why = match history.age_of(Listed::Device(device)) {
-        HashAge::Removed => "was removed from the contract".to_owned(),
-        _ if !is_listed => "is not on the contract's list".to_owned(),
+) -> Result<(), DeviceRefused> {
+    let cause = match history.age_of(Listed::Device(device)) {
+        HashAge::Removed => DeviceCause::Removed,
+        _ if !is_listed => DeviceCause::Unlisted,
         HashAge::Matured { .. } | HashAge::Old => return Ok(()),
-        HashAge::Pending { effective_at, .. } => {
-            format!("is new, and counts from {}", utc(effective_at))
-        }
-        HashAge::NeverAdded => "has no event that added it".to_owned(),
-        HashAge::Unknown => "is of unknown age".to_owned(),
+        HashAge::Pending { effective_at, .. } => DeviceCause::Pending { effective_at },
+        HashAge::NeverAdded => DeviceCause::NeverAdded,
+        HashAge::Unknown => DeviceCause::UnknownAge,
     };
-    Err(format!("processor {} {why}", hex::encode(device)))
+    Err(DeviceRefused { device, cause })
 }
 
 /// The policy for a node with this compose file. Unless the policy lists key providers, the node must use the KMS that
@@ -108,17 +139,18 @@ impl Voters {
         &self,
         signers: impl IntoIterator<Item = (Boot, &'a str)>,
         least: usize,
-    ) -> Result<(), String> {
+    ) -> Result<(), TooFewSigners> {
         let current = signers.into_iter().filter(|it| self.seated.contains(&it.0));
         let (boots, processors): (BTreeSet<_>, BTreeSet<_>) = current.unzip();
         let voters = self.seated.len().max(self.founders);
         let (found, needed) = (boots.len().min(processors.len()), least.max(voters / 2 + 1));
         match found >= needed {
             true => Ok(()),
-            false => Err(format!(
-                "it needs the signatures of {needed} of the contract's {voters} voters on different processors, and \
-                 has {found}"
-            )),
+            false => Err(TooFewSigners {
+                needed,
+                voters,
+                found,
+            }),
         }
     }
 }

@@ -12,11 +12,20 @@ use zeroize::Zeroizing;
 /// A keystore is about 500 bytes long.
 const FILE_LEN_MAX: u64 = 1 << 20;
 
-/// Decrypts a keystore written by geth, `cast wallet` or ethers. The file may be UTF-16 or have a byte order mark.
-pub fn open_keystore(file: &Path, password: &str) -> Result<Wallet, String> {
-    Keystore::read(file)?
-        .unlock(password)?
-        .ok_or_else(|| "the password is wrong".to_owned())
+/// Why a keystore cannot be opened. A wrong password is no error.
+#[derive(Debug, thiserror::Error)]
+pub enum KeystoreError {
+    /// The file cannot be read.
+    #[error("cannot read the file: {0}")]
+    Read(io::Error),
+    /// The file is of another kind.
+    #[error(
+        "the file is not an encrypted keystore: {0}. Use a Web3 Secret Storage file from geth, cast or ethers"
+    )]
+    Format(String),
+    /// The file has the right fields, but yields no key.
+    #[error("cannot decrypt the keystore: {0}")]
+    Decrypt(String),
 }
 
 /// An encrypted key. The file is read once, so it may be a pipe, and several passwords can be tried.
@@ -26,11 +35,11 @@ pub struct Keystore {
 
 impl Keystore {
     /// Reads the file and checks that it looks like a keystore.
-    pub fn read(file: &Path) -> Result<Self, String> {
+    pub fn read(file: &Path) -> Result<Self, KeystoreError> {
         let mut bytes = Zeroizing::new(Vec::new());
         File::open(file)
             .and_then(|file| file.take(FILE_LEN_MAX + 1).read_to_end(&mut bytes))
-            .map_err(|why| format!("cannot read the file: {why}"))?;
+            .map_err(KeystoreError::Read)?;
         if bytes.len() as u64 > FILE_LEN_MAX {
             return Err(not_a_keystore("it is too large"));
         }
@@ -38,8 +47,8 @@ impl Keystore {
     }
 
     /// Errors never quote the file, which may hold a plain private key by mistake.
-    fn parse(bytes: &[u8]) -> Result<Self, String> {
-        let text = Zeroizing::new(synod_input::text(bytes).map_err(|why| why.to_string())?);
+    fn parse(bytes: &[u8]) -> Result<Self, KeystoreError> {
+        let text = Zeroizing::new(synod_input::text(bytes).map_err(not_a_keystore)?);
         let mut fields: Map<String, Value> =
             serde_json::from_str(&text).map_err(|_| not_a_keystore("it is not a JSON object"))?;
         // ethers writes `Crypto`
@@ -57,30 +66,30 @@ impl Keystore {
     }
 
     /// Decrypts the key. Returns `None` if the password is wrong.
-    pub fn unlock(&self, password: &str) -> Result<Option<Wallet>, String> {
+    pub fn unlock(&self, password: &str) -> Result<Option<Wallet>, KeystoreError> {
         let decrypted = with_path(&self.json, |path| {
             PrivateKeySigner::decrypt_keystore(path, password).map_err(|why| why.to_string())
         });
-        match decrypted.map_err(|why| format!("cannot create a pipe: {why}"))? {
+        match decrypted.map_err(KeystoreError::Read)? {
             Ok(signer) => {
                 let secret = Zeroizing::new(signer.to_bytes().0);
                 let wallet = Wallet::from_secret(&secret);
-                wallet.map(Some).map_err(|why| why.to_string())
+                wallet
+                    .map(Some)
+                    .map_err(|why| KeystoreError::Decrypt(why.to_string()))
             }
             // alloy does not export the error type of eth-keystore, so only the text tells the cases apart
             Err(why) if why == "Mac Mismatch" => Ok(None),
             Err(why) => Err(match why.strip_prefix("serde-json: ") {
                 Some(cause) => not_a_keystore(cause),
-                None => format!("cannot decrypt the keystore: {why}"),
+                None => KeystoreError::Decrypt(why),
             }),
         }
     }
 }
 
-fn not_a_keystore(cause: &str) -> String {
-    format!(
-        "the file is not an encrypted keystore: {cause}. Use a Web3 Secret Storage file from geth, cast or ethers"
-    )
+fn not_a_keystore(cause: impl ToString) -> KeystoreError {
+    KeystoreError::Format(cause.to_string())
 }
 
 /// Makes `text` readable under a path, since alloy only decrypts files. A pipe leaves no copy on disk.
@@ -151,7 +160,10 @@ mod tests {
             file("crypto", &short_key),
             file("crypto", &short_iv),
         ] {
-            let why = Keystore::parse(text.as_bytes()).map(drop).unwrap_err();
+            let why = Keystore::parse(text.as_bytes())
+                .map(drop)
+                .unwrap_err()
+                .to_string();
             assert!(why.contains("not an encrypted keystore"), "{why}");
             assert!(!why.contains(&key), "{why}");
         }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use synod_api::types::CopyState;
 use synod_command::output;
 use synod_guard::Failure;
-use synod_guard::copy::{self, CommitOn, Replication};
+use synod_guard::copy::{self, CommitOn, Mode, Replication};
 use synod_guard::failover;
 
 const LEASE_DEFAULT: Duration = Duration::from_secs(5);
@@ -73,30 +73,32 @@ pub(super) fn run(args: &ArgMatches) -> Result<u8, Failure> {
         copy::detach_stale(dir)?;
     }
     let (options, volume) = (super::read(args)?, super::volume::read(args)?);
-    let mut replication = read(args);
-    if let Some(text) = args.get_one::<String>("compose") {
-        if replication.commit_on == CommitOn::Fsync {
+    let mode = match (volume.task, args.get_one::<String>("compose")) {
+        (Some(task), _) => Mode::Task(task),
+        (None, Some(_)) if super::volume::commits_on(args, "fsync") => {
             return Err(anyhow::anyhow!(
                 "--commit-on fsync is for a single program. See `volumes` in x-synod"
             )
             .into());
         }
-        replication.application = Some(synod_guard::application::set_up(text, &options.dir)?);
-    }
-    failover::run(&options, &replication, volume)
+        (None, Some(text)) => Mode::Application(Box::new(synod_guard::application::set_up(
+            text,
+            &options.dir,
+        )?)),
+        (None, None) => Mode::Program,
+    };
+    failover::run(&options, &read(args, mode), volume)
 }
 
-fn read(args: &ArgMatches) -> Replication {
+fn read(args: &ArgMatches, mode: Mode) -> Replication {
     Replication {
+        mode,
         import: args.get_one("import").cloned(),
-        exports: args.get_flag("export"),
         lease: args.get_one("lease").copied().unwrap_or(LEASE_DEFAULT),
         waits: !args.get_flag("no-wait"),
         health: args.get_one("health").copied(),
         publishes: args.get_flag("publish"),
-        application: None,
         holds_output: super::volume::commits_on(args, "reply"),
-        ignores_dir: args.get_flag("snapshots") || args.get_flag("delete"),
         commit_on: if super::volume::commits_on(args, "fsync") {
             CommitOn::Fsync
         } else {

@@ -165,7 +165,10 @@ mod tests {
             format!("'{mistyped}'"),
             mistyped,
         ] {
-            assert!(address(&text).unwrap_err().contains("checksum"), "{text}");
+            assert!(
+                address(&text).unwrap_err().to_string().contains("checksum"),
+                "{text}"
+            );
         }
     }
 

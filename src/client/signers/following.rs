@@ -87,7 +87,10 @@ impl Count<'_> {
         });
         let least = self.config.signer_quorum.unwrap_or(0);
         let least = least.max(self.config.min_signers);
-        snapshot.voters.check_majority(signers, least)
+        snapshot
+            .voters
+            .check_majority(signers, least)
+            .map_err(|why| why.to_string())
     }
 
     /// Has the contract asked about each voter before it signs, because the chain may be out of reach by then.

@@ -5,8 +5,9 @@
 
 use super::printable;
 use crate::error::Error;
+use crate::lock;
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use synod_attest::contract::{Appraisal, BootInfo, Candidate, ContractRule, Ruling};
 use synod_attest::{Document, Expected, Policy};
@@ -95,8 +96,7 @@ impl AllowedHashes {
             candidate.boot_info(),
             Duration::from_secs(self.policy.verdict_lifetime_s),
         );
-        let known = self
-            .lock()
+        let known = lock(&self.rulings)
             .iter()
             .find(|it| it.0 == *boot)
             .map(|(_, ruling, at)| (ruling.clone(), at.elapsed()));
@@ -163,16 +163,12 @@ impl AllowedHashes {
             .is_app_allowed(&(&boot).into(), list.block)
             .await?;
         let ruling = Ruling::new(boot.software, allowed, &list.history(self.rule));
-        let mut rulings = self.lock();
+        let mut rulings = lock(&self.rulings);
         rulings.retain(|it| it.0 != boot);
         if rulings.len() >= VOTERS_MAX {
             rulings.pop_front();
         }
         rulings.push_back((boot, ruling.clone(), *at));
         Ok(ruling)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, VecDeque<(BootInfo, Ruling, Instant)>> {
-        self.rulings.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -4,9 +4,10 @@
 //! is trusted: the server there must still prove its identity.
 
 use super::channel::Channel;
+use crate::lock;
 use reqwest::Url;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 pub(super) const NODES_MAX: usize = 64;
 
@@ -62,7 +63,7 @@ impl Nodes {
     }
 
     pub(super) fn in_order(&self) -> Vec<Arc<Node>> {
-        self.lock().groups().concat()
+        lock(&self.0).groups().concat()
     }
 
     /// All nodes, from the one after this node around to itself.
@@ -74,11 +75,11 @@ impl Nodes {
     }
 
     pub(super) fn prefer(&self, node: &Arc<Node>) {
-        self.lock().preferred = Some(Arc::clone(node));
+        lock(&self.0).preferred = Some(Arc::clone(node));
     }
 
     pub(super) fn prefer_next(&self, node: &Arc<Node>) {
-        let mut list = self.lock();
+        let mut list = lock(&self.0);
         list.preferred = Some(Arc::clone(node));
         // A group of one has no next node of its own.
         list.preferred = list.groups().concat().get(1).cloned();
@@ -86,7 +87,7 @@ impl Nodes {
 
     /// Keeps the connections to the addresses that remain.
     pub(super) fn set_voters(&self, urls: impl Iterator<Item = String>) {
-        let (mut list, mut voters) = (self.lock(), Vec::<Arc<Node>>::new());
+        let (mut list, mut voters) = (lock(&self.0), Vec::<Arc<Node>>::new());
         for url in urls.take(NODES_MAX) {
             if voters.iter().all(|it| it.url != url) {
                 let mut known = list.given.iter().chain(&list.voters);
@@ -101,10 +102,6 @@ impl Nodes {
             list.preferred = None;
         }
         list.voters = voters;
-    }
-
-    fn lock(&self) -> MutexGuard<'_, List> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -229,7 +229,7 @@ pub(super) fn alarm_kinds() -> impl Iterator<Item = AlarmKind> {
         AlarmKind::ForeignAuthor,
         AlarmKind::BadIncrement,
         AlarmKind::MemberListWentBack,
-        AlarmKind::BadMemberList,
+        AlarmKind::BadMembers,
         AlarmKind::CounterFull,
         AlarmKind::ForeignClose,
         AlarmKind::CreditFull,

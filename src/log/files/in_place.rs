@@ -26,6 +26,7 @@ use tokio::time::{Instant, sleep};
 /// What a [`PendingRepair`] waits for.
 #[derive(Clone, PartialEq, Eq)]
 pub enum RepairObstacle {
+    /// The voters that have not answered.
     SilentVoters(Vec<Token>),
     /// A peer has a snapshot that this node needs, and too few voters can confirm it.
     UnconfirmedSnapshot,

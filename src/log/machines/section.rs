@@ -25,6 +25,7 @@ fn invalid(why: String) -> io::Error {
 }
 
 impl<'a> BackupReader<'a> {
+    /// Reads the header of a decrypted backup.
     pub fn open(input: &'a mut dyn Read) -> io::Result<Self> {
         input.read_exact(&mut [0; SNAPSHOT_AT])?;
         let mut decoder = Decoder::new(input);

@@ -40,12 +40,6 @@ impl Tree {
         smaller.fold(last, |right, left| above(left, right))
     }
 
-    /// Treats each leaf as the root of `len` leaves. `len` must be a power of two.
-    pub fn of_blocks(self, len: u64) -> Self {
-        let size = self.size.saturating_mul(len);
-        Self { size, ..self }
-    }
-
     /// Whether there is one perfect subtree for each set bit of the size. Check this on a tree from another node.
     pub fn holds_together(&self) -> bool {
         self.edge.len() == self.size.count_ones() as usize

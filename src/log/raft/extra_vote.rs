@@ -19,7 +19,9 @@ use tokio::sync::watch;
 /// The votes that the winner of a term needs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ExtraVote {
+    /// The contract's term.
     pub term: Term,
+    /// The node that the contract has elected for it.
     pub winner: Token,
     /// Each of these voter sets has to give one vote more than a majority.
     pub voter_sets: Vec<BTreeSet<Token>>,

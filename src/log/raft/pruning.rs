@@ -57,10 +57,12 @@ impl Log {
         leaves.set_base_max(size.unwrap_or(u64::MAX));
     }
 
+    /// Sets for how many entries the Merkle leaves are kept.
     pub fn set_leaf_window(&self, entries: u64) {
         *lock(&self.0.pruning.window) = Some(entries);
     }
 
+    /// The number of leaves that have been pruned.
     #[cfg(any(test, all(feature = "simulation", debug_assertions)))]
     pub fn pruned_leaves(&self) -> u64 {
         self.0.out.snapshots.leaves.pruned()

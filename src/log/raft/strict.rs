@@ -111,6 +111,7 @@ impl Log {
         lock(&self.0.strict).is_some()
     }
 
+    /// Turns one rule off, so that the simulation can show that it is needed.
     #[cfg(all(feature = "simulation", debug_assertions))]
     pub fn waive(&self, rule: Option<Rule>) {
         if let Some(strict) = &mut *lock(&self.0.strict) {

@@ -61,7 +61,7 @@ pub enum Violation {
     /// A membership is older than the current one, or restores a replaced session.
     MemberListWentBack,
     /// A membership is empty, is not sorted, or does not match its hash.
-    BadMemberList,
+    BadMembers,
     /// An entry needs a higher feature level than the cluster has.
     AboveLevel,
 }

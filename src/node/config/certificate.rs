@@ -70,7 +70,7 @@ impl Resolver<'_> {
                 let files = CertificateFiles::open(cert, secret).map_err(|why| {
                     let origin = format!("{} and {}", chain.origin, key.origin);
                     let remedy = "pass the PEM files of a certificate chain and its private key";
-                    self.reject(&origin, &why, remedy);
+                    self.reject(&origin, &why.to_string(), remedy);
                 });
                 files.ok().map(Certificate::Files)
             }

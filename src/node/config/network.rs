@@ -164,7 +164,7 @@ impl Resolver<'_> {
                 measured::file(&value.text, synod_input::text),
             ),
         };
-        let read = text.and_then(|text| Roots::from_pem(&text));
+        let read = text.and_then(|text| Roots::from_pem(&text).map_err(|why| why.to_string()));
         read.unwrap_or_else(|why| {
             let problem = format!("cannot read root certificates from {source}: {why}");
             let remedy =

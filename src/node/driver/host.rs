@@ -16,6 +16,7 @@ use synod_chain::Wallet;
 use synod_election::{AnchorCheck, Identity};
 use synod_kv::Namespaces;
 use synod_log::Log;
+use synod_replica::HostError;
 use synod_replica::{
     AnchorSettings, AnchorState, Anchored, Concern, Controller, Host, Parts, Settings, Warning,
 };
@@ -149,12 +150,12 @@ impl Host for NodeHost {
         self.directory.keeps_out(token)
     }
 
-    fn end_founding(&mut self) -> Result<(), String> {
-        self.cx.disk.end_founding().map_err(|why| why.to_string())
+    fn end_founding(&mut self) -> Result<(), HostError> {
+        self.cx.disk.end_founding().map_err(Into::into)
     }
 
-    fn end_refilling(&mut self) -> Result<(), String> {
-        self.cx.disk.end_refilling().map_err(|why| why.to_string())
+    fn end_refilling(&mut self) -> Result<(), HostError> {
+        self.cx.disk.end_refilling().map_err(Into::into)
     }
 
     fn affords_restart(&self) -> bool {

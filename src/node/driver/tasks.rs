@@ -11,6 +11,7 @@ use synod_api::types::{AnchorStatus, TraceEvent};
 use synod_chain::anchor::{AnchorContract, Urgency};
 use synod_chain::{Chain, ChainError, Sent, Wallet, urgent};
 use synod_proof::{Checkpoint, Signature};
+use synod_replica::HostError;
 use synod_replica::{Contracts, ElectError, Genesis, Transaction};
 use synod_wire::{Certificate, Term, Token, Wh};
 use tokio::sync::mpsc;
@@ -107,22 +108,20 @@ impl Contracts for OnChain {
         &self,
         term: Term,
         block: u64,
-    ) -> BoxFuture<'_, Result<Option<Transaction>, String>> {
+    ) -> BoxFuture<'_, Result<Option<Transaction>, HostError>> {
         Box::pin(async move {
             let record = urgent(self.chain.election(term, block)).await;
-            Ok(record
-                .map_err(|why| why.to_string())?
-                .map(|it| Transaction {
-                    tx: it.tx,
-                    block: it.block,
-                }))
+            Ok(record?.map(|it| Transaction {
+                tx: it.tx,
+                block: it.block,
+            }))
         })
     }
 
-    fn seat<'a>(&'a self, tokens: &'a [Token]) -> BoxFuture<'a, Result<Transaction, String>> {
+    fn seat<'a>(&'a self, tokens: &'a [Token]) -> BoxFuture<'a, Result<Transaction, HostError>> {
         Box::pin(async move {
             let sent = self.chain.seat(&self.wallet, tokens).await;
-            let Sent { tx, block, .. } = sent.map_err(|why| why.to_string())?;
+            let Sent { tx, block, .. } = sent?;
             Ok(Transaction { tx, block })
         })
     }
@@ -131,7 +130,7 @@ impl Contracts for OnChain {
         &'a self,
         checkpoint: &'a Checkpoint,
         signatures: &'a [Signature],
-    ) -> BoxFuture<'a, Result<(), String>> {
+    ) -> BoxFuture<'a, Result<(), HostError>> {
         Box::pin(async move {
             let contract = self.anchors.as_ref().ok_or("no anchor contract is set")?;
             let urgency = self
@@ -141,7 +140,7 @@ impl Contracts for OnChain {
             let sent = contract
                 .send(&self.wallet, checkpoint, signatures, urgency)
                 .await;
-            let (sent, size) = (sent.map_err(|why| why.to_string())?, checkpoint.size);
+            let (sent, size) = (sent?, checkpoint.size);
             tracing::info!(tx = %sent.tx, block = sent.block, gas = sent.gas_used, "anchored the first {size} log entries");
             Ok(())
         })

@@ -46,11 +46,10 @@ impl NodeBackend {
 }
 
 impl synod_etcd::Node for EtcdNode {
-    fn readable(&self) -> Result<(), String> {
+    fn is_readable(&self) -> bool {
         self.backend
             .upgrade()
-            .ok_or("this node has stopped")?
-            .readable()
+            .is_some_and(|it| it.readable().is_ok())
     }
 
     fn leader(&self) -> Option<Token> {

@@ -55,7 +55,8 @@ pub(crate) async fn deliver(
     let client = webhook
         .roots
         .client()
-        .map(|client| client.timeout(ATTEMPT_TIMEOUT));
+        .map(|client| client.timeout(ATTEMPT_TIMEOUT))
+        .map_err(|why| why.to_string());
     let client = client.and_then(|client| client.build().map_err(|why| why.to_string()));
     let client = match client {
         Ok(client) => client,

@@ -3,12 +3,13 @@
 //! Memory differs between nodes, so it must not affect apply. The leader refuses a write before it enters the log.
 //! All sizes are those of [`State::size_bytes`], because a process's resident size does not fall after a delete.
 
+use crate::lock;
 use crate::settings::{Retention, Settings};
 use crate::store::Stores;
 use futures_util::future::join_all;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use synod_kv::{Command, Error, Kv, NamespaceCommand, Namespaces, REQUEST_BYTES_MAX, Response};
 use synod_log::{Log, Reservation, Screened, State};
@@ -43,10 +44,6 @@ pub(crate) struct Capacity {
 pub(crate) struct Limit {
     pub bytes: u64,
     pub member: Token,
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Capacity {

@@ -8,9 +8,8 @@ use synod_wire::{Address, Token};
 
 /// This node's view of the cluster.
 pub trait Node: Send + Sync + 'static {
-    /// Succeeds once this process has caught up after its start, and while its state can be trusted. Every request
-    /// calls it.
-    fn readable(&self) -> Result<(), String>;
+    /// Whether this process has caught up after its start, and its state can be trusted. Every request calls it.
+    fn is_readable(&self) -> bool;
 
     /// The leader, if this node believes that one is alive. A leader names itself only while it has a quorum.
     fn leader(&self) -> Option<Token>;

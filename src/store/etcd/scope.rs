@@ -1,10 +1,11 @@
 //! What a node keeps for each keyspace, outside the replicated state: its parked watchers.
 
+use crate::lock;
 use crate::store::Stores;
 use crate::watchers::{Hub, wait_for_entry};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use synod_wire::Address;
 use tokio::sync::Notify;
 
@@ -44,12 +45,8 @@ impl AppScopes {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<Address, Arc<Scope>>> {
-        self.scopes.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn open(&self, app: Address) -> Arc<Scope> {
-        let mut scopes = self.lock();
+        let mut scopes = lock(&self.scopes);
         Arc::clone(scopes.entry(app).or_insert_with(|| {
             self.added.notify_one();
             let watchers = Arc::clone(&self.watchers);
@@ -58,12 +55,12 @@ impl AppScopes {
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.lock().is_empty()
+        lock(&self.scopes).is_empty()
     }
 
     /// Drops each scope that a new one could replace.
     pub(crate) fn close_idle(&self, stores: Option<&Stores>) {
-        self.lock().retain(|app, scope| {
+        lock(&self.scopes).retain(|app, scope| {
             let revision = |stores: &Stores| stores.of(Some(*app)).read_local(|kv| kv.revision());
             Arc::strong_count(scope) > 1
                 || scope.acknowledged.load(Ordering::Relaxed) > stores.map_or(0, revision)
@@ -80,7 +77,7 @@ impl AppScopes {
                 (all.log.applied_index, Vec::from_iter(changed))
             });
             for (app, revision) in changed {
-                let scope = self.lock().get(&app).cloned();
+                let scope = lock(&self.scopes).get(&app).cloned();
                 if let Some(scope) = scope {
                     scope.hub.scan_to(stores.of(Some(app)), revision).await;
                 }

@@ -80,7 +80,7 @@ impl Shared {
 
     /// The log, unless its state may have been rolled back.
     pub(crate) fn readable_log(&self) -> Option<&Stores> {
-        self.log.get().filter(|_| self.node.readable().is_ok())
+        self.log.get().filter(|_| self.node.is_readable())
     }
 
     /// The contract's term as the log has recorded it, which never goes down. It is 0, and so absent from responses,
@@ -139,7 +139,7 @@ impl Shared {
             {
                 self.leader_changes.add(1);
             }
-            let is_readable = self.node.readable().is_ok();
+            let is_readable = self.node.is_readable();
             stalled_since = (is_readable && !self.node.sees_commits())
                 .then(|| stalled_since.unwrap_or_else(Instant::now));
             self.health.send_if_modified(|health| {

@@ -112,9 +112,8 @@ struct View {
 }
 
 impl Node for View {
-    fn readable(&self) -> Result<(), String> {
-        let is_readable = self.is_readable.load(Ordering::SeqCst);
-        is_readable.then_some(()).ok_or("recovering".to_owned())
+    fn is_readable(&self) -> bool {
+        self.is_readable.load(Ordering::SeqCst)
     }
 
     fn leader(&self) -> Option<Token> {

@@ -1,5 +1,6 @@
 //! `synod kv import`: copies a running etcd, follows its changes, and switches once both sides are equal. All progress
-//! is in the cluster, so the command can be repeated from any machine.
+//! is in the cluster, so the command can be repeated from any machine. It touches the terminal, the source etcd and the
+//! cluster.
 //!
 //! This crate is internal to Synod and has no stable API.
 

@@ -1,7 +1,9 @@
 //! A persistent ordered map: a B+ tree whose clones share their nodes. A clone takes O(1), and a change copies only the
-//! shared nodes on its path. This crate is internal to Synod and has no stable API.
+//! shared nodes on its path. It is pure.
 //!
 //! A key can own a large value, so the tree never keeps a key that has been replaced or removed.
+//!
+//! This crate is internal to Synod and has no stable API.
 
 #![doc(hidden)]
 

@@ -27,6 +27,7 @@ impl Admission {
     /// It leaves room for the signature of a wallet that is a contract (EIP-1271).
     pub const SIGNATURE_LEN_MAX: usize = 4_096;
 
+    /// The longest identifier of a KMS, in bytes.
     pub const KMS_LEN_MAX: usize = 64;
 
     /// Whether it admits a certificate of this root epoch and app epoch.

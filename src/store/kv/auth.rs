@@ -71,11 +71,6 @@ impl Auth {
             .permissions())
     }
 
-    /// `None` unless this user can log in.
-    pub fn password_of(&self, user: &str) -> Option<&PasswordHash> {
-        self.stored_password(user).filter(|_| self.is_enabled)
-    }
-
     /// The user's password, whether or not permissions are enforced.
     pub fn stored_password(&self, user: &str) -> Option<&PasswordHash> {
         self.users.get(user)?.password.as_ref()

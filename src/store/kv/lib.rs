@@ -1,7 +1,7 @@
 //! A multi-version key-value store with etcd's semantics, as a state machine of the log.
 //!
-//! [`Kv`] applies [`Command`]s and answers reads. Watchers pull their events with a [`WatchCursor`].
-//! [`Namespaces`] holds one more store for each attested application.
+//! [`Kv`] applies [`Command`]s and answers reads. Watchers pull their events with a [`WatchCursor`]. [`Namespaces`]
+//! holds one more store for each attested application. The crate is pure: its state depends only on the log.
 
 mod admission;
 mod auth;

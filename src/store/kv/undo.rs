@@ -30,15 +30,18 @@ pub enum Difference {
 
 /// The keys that an undo may write.
 pub struct Scope {
+    /// Only keys with this prefix are written.
     pub prefix: Bytes,
     /// Whether [`Difference::Changed`] keys are written too.
     pub overwrite: bool,
 }
 
+/// Why an undo cannot be planned.
 #[derive(Debug, PartialEq, Eq)]
 pub enum PlanError {
     /// The prefix needs more memory than the caller allows.
     TooLarge,
+    /// The backup cannot be decoded.
     Malformed(String),
 }
 

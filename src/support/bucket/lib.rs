@@ -1,7 +1,9 @@
-//! A bucket in S3-compatible storage, or a folder. This crate is internal to Synod and has no stable API.
+//! A bucket in S3-compatible storage, or a folder.
 //!
 //! A bucket gets only the credentials that its caller gives. Nothing is read from variables, from configuration files
-//! or from an instance metadata service, because a host controls all of them.
+//! or from an instance metadata service, because a host controls all of them. It touches only that endpoint or folder.
+//!
+//! This crate is internal to Synod and has no stable API.
 #![doc(hidden)]
 
 mod folder;

@@ -1,5 +1,6 @@
-//! Reads files and values as people save and type them. Every option, configuration file and request body goes
-//! through this crate, so they all accept the same forms. Ambiguous input is an error that names the cause.
+//! Reads files and values as people save and type them. Every option, configuration file and request body goes through
+//! this crate, so they all accept the same forms. Ambiguous input is an error that names the cause. The crate is pure:
+//! callers read the files, and pass in the bytes.
 //!
 //! Do not use it on bytes that are signed or hashed. Use [`secret`], and nothing else, on passwords and tokens.
 

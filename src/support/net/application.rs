@@ -26,11 +26,13 @@ use tokio_rustls::TlsConnector;
 pub const PROBE: &[u8] = b"synod-probe";
 const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// A connection to a verified copy of an application.
 pub type Stream = tokio_rustls::client::TlsStream<TcpStream>;
 
 /// Whom a client accepts.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Identity {
+    /// The application's id.
     pub app: Address,
     /// SHA-256 of the SubjectPublicKeyInfo of each trusted KMS root.
     pub kms_roots: BTreeSet<Hash>,
@@ -41,6 +43,7 @@ pub struct Identity {
 pub struct Route<'a> {
     /// An instance id selects one CVM. An app id selects the first of its CVMs that accepts the connection.
     pub id: Address,
+    /// The port inside the CVM.
     pub port: u16,
     /// `DOMAIN` or `DOMAIN:PORT`.
     pub gateway: &'a str,
@@ -60,8 +63,10 @@ impl Route<'_> {
     }
 }
 
+/// Why no connection to the application was made.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
+    /// Nobody has answered at this address.
     #[error("no answer through {0}: {1}")]
     Unreachable(String, io::Error),
     /// Somebody has answered who is not the application.

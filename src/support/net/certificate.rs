@@ -52,6 +52,21 @@ pub struct CertificateFiles {
     loaded: Loaded,
 }
 
+/// A certificate or key file that cannot be used.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{}: {cause}", .path.display())]
+pub struct BadPemFile {
+    path: PathBuf,
+    cause: String,
+}
+
+fn bad_file(path: &Path, cause: impl ToString) -> BadPemFile {
+    BadPemFile {
+        path: path.to_owned(),
+        cause: cause.to_string(),
+    }
+}
+
 #[derive(Clone, Debug)]
 struct Loaded {
     /// SHA-256 of both files, to detect changes without keeping a copy of the key outside `tls`.
@@ -228,14 +243,14 @@ impl Certificate {
 
 impl CertificateFiles {
     /// Loads both files, and checks that the key matches the certificate.
-    pub fn open(chain: PathBuf, key: PathBuf) -> Result<Self, String> {
+    pub fn open(chain: PathBuf, key: PathBuf) -> Result<Self, BadPemFile> {
         let loaded = Loaded::read(&chain, &key)?;
         Ok(Self { chain, key, loaded })
     }
 
     async fn reload(self, shown: watch::Sender<Arc<ServerConfig>>, every: Duration) {
         let Self { chain, key, loaded } = self;
-        let (mut digest, mut last_error) = (loaded.digest, String::new());
+        let (mut digest, mut last_error) = (loaded.digest, None);
         loop {
             tokio::select! {
                 () = tokio::time::sleep(every) => {}
@@ -252,11 +267,11 @@ impl CertificateFiles {
                     );
                 }
                 // A renewal may have replaced only one of the two files so far.
-                Err(why) if why != last_error => {
+                Err(why) if last_error.as_ref() != Some(&why) => {
                     tracing::warn!(
                         "cannot reload the API certificate, keeping the current one: {why}"
                     );
-                    last_error = why;
+                    last_error = Some(why);
                 }
                 Err(_) => {}
             }
@@ -265,20 +280,20 @@ impl CertificateFiles {
 }
 
 impl Loaded {
-    fn read(chain: &Path, key: &Path) -> Result<Self, String> {
+    fn read(chain: &Path, key: &Path) -> Result<Self, BadPemFile> {
         let (chain_pem, key_pem) = (read_pem(chain)?, read_pem(key)?);
         let digest = Sha256::new()
             .chain_update(Sha256::digest(chain_pem.as_slice()))
             .chain_update(Sha256::digest(key_pem.as_slice()));
         let certificates = CertificateDer::pem_slice_iter(&chain_pem)
             .collect::<Result<Vec<_>, _>>()
-            .map_err(|why| format!("{}: {why}", chain.display()))?;
+            .map_err(|why| bad_file(chain, why))?;
         if certificates.is_empty() {
-            return Err(format!("{}: no certificate in PEM format", chain.display()));
+            return Err(bad_file(chain, "no certificate in PEM format"));
         }
         let secret = PrivateKeyDer::from_pem_slice(&key_pem)
-            .map_err(|why| format!("{}: no private key in PEM format ({why})", key.display()))?;
-        let fits = |why: rustls::Error| format!("{}: {why}", key.display());
+            .map_err(|why| bad_file(key, format!("no private key in PEM format ({why})")))?;
+        let fits = |why: rustls::Error| bad_file(key, why);
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let mut tls = ServerConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&rustls::version::TLS13])
@@ -294,16 +309,16 @@ impl Loaded {
     }
 }
 
-fn read_pem(path: &Path) -> Result<zeroize::Zeroizing<Vec<u8>>, String> {
-    let words = |why: std::io::Error| format!("{}: {why}", path.display());
-    let len = std::fs::metadata(path).map_err(words)?.len();
+fn read_pem(path: &Path) -> Result<zeroize::Zeroizing<Vec<u8>>, BadPemFile> {
+    let unreadable = |why: std::io::Error| bad_file(path, why);
+    let len = std::fs::metadata(path).map_err(unreadable)?.len();
     if len > FILE_LEN_MAX {
-        let path = path.display();
-        return Err(format!(
-            "{path}: {len} bytes exceed the limit of {FILE_LEN_MAX} bytes for a PEM file"
+        return Err(bad_file(
+            path,
+            format!("{len} bytes exceed the limit of {FILE_LEN_MAX} bytes for a PEM file"),
         ));
     }
-    let raw = zeroize::Zeroizing::new(std::fs::read(path).map_err(words)?);
+    let raw = zeroize::Zeroizing::new(std::fs::read(path).map_err(unreadable)?);
     // The PEM parser handles CRLF itself, and skips comments in any encoding. It needs help with a BOM and UTF-16.
     Ok(synod_input::secret(&raw).map_or(raw, |text| text.into_bytes().into()))
 }
@@ -330,7 +345,9 @@ mod tests {
         let (sender, mut shown) = watch::channel(Arc::clone(&files.loaded.tls));
         let following = tokio::spawn(files.reload(sender, Duration::from_millis(1)));
         std::fs::write(&chain, &second.0).unwrap();
-        let why = CertificateFiles::open(chain.clone(), key.clone()).unwrap_err();
+        let why = CertificateFiles::open(chain.clone(), key.clone())
+            .unwrap_err()
+            .to_string();
         assert!(why.contains("key.pem"), "{why}");
         assert!(
             !shown.has_changed().unwrap(),
@@ -383,7 +400,9 @@ mod tests {
             (&good, &large, "large: 65537 bytes"),
             (&absent, &secret, "absent: "),
         ] {
-            let why = CertificateFiles::open(chain.clone(), key.clone()).unwrap_err();
+            let why = CertificateFiles::open(chain.clone(), key.clone())
+                .unwrap_err()
+                .to_string();
             assert!(why.contains(expected), "{why}");
         }
         CertificateFiles::open(good, secret).expect("a pair");

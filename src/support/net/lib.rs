@@ -1,5 +1,6 @@
 //! Networking between nodes: mutually authenticated TLS links, UDP multicast and unicast, and the choice between them.
-//! The crate moves bytes. Its caller says who the members are and what a message means.
+//! The crate moves bytes. Its caller says who the members are and what a message means. It touches sockets, the clock
+//! and the PEM files that it is given.
 
 pub mod application;
 pub mod certificate;

@@ -6,6 +6,9 @@ use synod_election::AnchorCheck;
 use synod_proof::{Checkpoint, Signature};
 use synod_wire::{Address, Certificate, ChainView, Hash, Incarnation, Term, Token};
 
+/// A failure of the disk or of a transaction. The loop only logs it and tries again, so each host has its own type.
+pub type HostError = Box<dyn std::error::Error + Send + Sync>;
+
 /// The process that runs the loop: its reader of the chain, peer directory, data directory and operator. No method waits.
 pub trait Host: Send + Sync {
     /// Asks for a new view of the contract soon.
@@ -35,9 +38,9 @@ pub trait Host: Send + Sync {
     fn keeps_out(&self, token: Token) -> bool;
 
     /// Records on disk that a log has existed, so that a missing log counts as lost from now on.
-    fn end_founding(&mut self) -> Result<(), String>;
+    fn end_founding(&mut self) -> Result<(), HostError>;
     /// Records on disk that a log that was lost is complete again.
-    fn end_refilling(&mut self) -> Result<(), String>;
+    fn end_refilling(&mut self) -> Result<(), HostError>;
 
     /// Whether the wallet can pay for the registration after a restart, and for elections afterwards.
     fn affords_restart(&self) -> bool;
@@ -52,7 +55,7 @@ pub trait Host: Send + Sync {
     fn show_anchor(&mut self, now: u64, state: AnchorState);
 }
 
-/// The calls of the contracts. A transaction's future ends when it is mined, and errors are texts for the log.
+/// The calls of the contracts. A transaction's future ends when it is mined.
 pub trait Contracts: Send + Sync {
     /// Starts a term. The `expired` members lose their seats with it.
     fn elect<'a>(
@@ -65,15 +68,15 @@ pub trait Contracts: Send + Sync {
         &self,
         term: Term,
         block: u64,
-    ) -> BoxFuture<'_, Result<Option<Transaction>, String>>;
+    ) -> BoxFuture<'_, Result<Option<Transaction>, HostError>>;
     /// Makes these members voters in the contract.
-    fn seat<'a>(&'a self, tokens: &'a [Token]) -> BoxFuture<'a, Result<Transaction, String>>;
+    fn seat<'a>(&'a self, tokens: &'a [Token]) -> BoxFuture<'a, Result<Transaction, HostError>>;
     /// Records a checkpoint in the anchor contract.
     fn anchor<'a>(
         &'a self,
         checkpoint: &'a Checkpoint,
         signatures: &'a [Signature],
-    ) -> BoxFuture<'a, Result<(), String>>;
+    ) -> BoxFuture<'a, Result<(), HostError>>;
 }
 
 /// A mined transaction.

@@ -1,8 +1,9 @@
-//! This crate is internal to Synod and has no stable API.
-//!
-//! It connects the election core (`synod-election`) to the replicated log and the contracts: elections, fencing, changes
+//! Connects the election core (`synod-election`) to the replicated log and the contracts: elections, fencing, changes
 //! of the voters, anchors and the shutdown. The node and the simulation both run [`Controller`], and each implements
-//! [`Host`] and [`Contracts`] for it. See `docs/design/simulation.md` for the rules that keep it deterministic.
+//! [`Host`] and [`Contracts`] for it. See `docs/design/simulation.md` for the rules that keep it deterministic. The
+//! crate uses tasks and the clock, and reaches everything else through those traits.
+//!
+//! This crate is internal to Synod and has no stable API.
 #![doc(hidden)]
 
 mod anchors;
@@ -25,7 +26,9 @@ pub use anchors::{CONFLICT, LAST_ANCHOR_TIMEOUT};
 pub use backoff::Backoff;
 pub use bridge::members_entry;
 pub use controller::Controller;
-pub use host::{AnchorState, Anchored, Concern, Contracts, ElectError, Host, Transaction, Warning};
+pub use host::{
+    AnchorState, Anchored, Concern, Contracts, ElectError, Host, HostError, Transaction, Warning,
+};
 pub use interface::{Output, Parts, Wake};
 pub use settings::{AnchorSettings, Genesis, Settings};
 pub use shutdown::Shutdown;

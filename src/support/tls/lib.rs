@@ -1,5 +1,5 @@
 //! The one custom TLS verifier. It checks that the peer holds the key of its certificate, and lets the caller decide
-//! about that key. Names, dates and issuers are not checked, because trust comes from attestation.
+//! about that key. Names, dates and issuers are not checked, because trust comes from attestation. It does no I/O.
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{

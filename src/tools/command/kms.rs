@@ -3,37 +3,43 @@
 use synod_wire::SessionPublic;
 
 /// The compressed form of a secp256k1 public key given as SEC1 (33 or 65 bytes) or as x ‖ y (64 bytes).
-pub fn compressed(key: &[u8]) -> Result<[u8; 33], String> {
+pub fn compressed(key: &[u8]) -> Result<[u8; 33], BadKmsKey> {
     let (x, y, y_odd) = match (key.len(), key) {
         (33, [tag @ (2 | 3), x @ ..]) => (x, None, *tag == 3),
         (65, [4, xy @ ..]) | (64, xy) => (&xy[..32], Some(&xy[32..]), xy[63] % 2 == 1),
-        (33 | 65, _) => return Err(NOT_A_KEY.to_owned()),
-        (found, _) => {
-            return Err(format!(
-                "{found} bytes is neither an address (20 bytes) nor a public key (33, 64 or 65 bytes)"
-            ));
-        }
+        (33 | 65, _) => return Err(BadKmsKey::NotOnCurve),
+        (found, _) => return Err(BadKmsKey::Length(found)),
     };
-    let x: [u8; 32] = x.try_into().map_err(|_| NOT_A_KEY)?;
+    let x: [u8; 32] = x.try_into().map_err(|_| BadKmsKey::NotOnCurve)?;
     let point = SessionPublic::from_x(x, y_odd).and_then(|key| key.uncompressed());
     if !point.is_ok_and(|xy| y.is_none_or(|y| y == &xy[32..])) {
-        return Err(NOT_A_KEY.to_owned());
+        return Err(BadKmsKey::NotOnCurve);
     }
     let mut compressed = [2 + u8::from(y_odd); 33];
     compressed[1..].copy_from_slice(&x);
     Ok(compressed)
 }
 
-const NOT_A_KEY: &str = "this is not a secp256k1 public key. Copy k256Pubkey from kmsInfo() again";
+/// Why bytes or a text name no KMS root.
+#[derive(Debug, thiserror::Error)]
+pub enum BadKmsKey {
+    #[error("{0} bytes is neither an address (20 bytes) nor a public key (33, 64 or 65 bytes)")]
+    Length(usize),
+    #[error("this is not a secp256k1 public key. Copy k256Pubkey from kmsInfo() again")]
+    NotOnCurve,
+    #[cfg(feature = "operator")]
+    #[error(transparent)]
+    Address(#[from] synod_chain::operator::BadAccount),
+}
 
 /// The KMS root as the membership contract stores it, from its address or its public key.
 #[cfg(feature = "operator")]
-pub fn root_address(text: &str) -> Result<synod_wire::Address, String> {
+pub fn root_address(text: &str) -> Result<synod_wire::Address, BadKmsKey> {
     match crate::parse::typed_hex(text).ok() {
         Some(key) if key.len() != 20 => synod_attest::keychain::address_of(&compressed(&key)?)
             .map(synod_wire::Address)
-            .ok_or_else(|| NOT_A_KEY.to_owned()),
-        Some(_) | None => synod_chain::operator::account(synod_input::value(text)),
+            .ok_or(BadKmsKey::NotOnCurve),
+        Some(_) | None => Ok(synod_chain::operator::account(synod_input::value(text))?),
     }
 }
 
@@ -55,7 +61,7 @@ mod tests {
             format!("0x04{X}{Y}").to_uppercase(),
             format!("{X}{Y}"),
         ] {
-            assert_eq!(root_address(&form), Ok(expected), "{form}");
+            assert_eq!(root_address(&form).ok(), Some(expected), "{form}");
         }
         let negated = root_address(&format!("03{X}")).expect("a key");
         assert_ne!(negated, expected);

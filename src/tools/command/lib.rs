@@ -1,4 +1,5 @@
-//! What Synod's commands share: terminal output, runtimes, files and values that users name, and the owner's key.
+//! What Synod's commands share: terminal output, runtimes, files and values that users name, and the owner's key. It
+//! touches the terminal, those files, and the chain or wallet that signs for the owner.
 //!
 //! This crate is internal to Synod and has no stable API.
 

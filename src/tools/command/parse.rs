@@ -3,25 +3,29 @@
 use crate::output::warn_once;
 use synod_wire::Hash;
 
-/// Hex in either case, with or without `0x`.
-pub fn typed_hex(text: &str) -> Result<Vec<u8>, String> {
-    let text = synod_input::word(text);
-    hex::decode(text.strip_prefix("0x").unwrap_or(&text)).map_err(|why| format!("not hex: {why}"))
+/// Why a text is not the expected hex.
+#[derive(Debug, PartialEq, thiserror::Error)]
+pub enum BadHex {
+    #[error("not hex: {0}")]
+    Digits(hex::FromHexError),
+    #[error("expected {expected} bytes ({} hex digits), found {found} bytes", 2 * .expected)]
+    Length { expected: usize, found: usize },
 }
 
-pub fn fixed<const N: usize>(text: &str) -> Result<[u8; N], String> {
+/// Hex in either case, with or without `0x`.
+pub fn typed_hex(text: &str) -> Result<Vec<u8>, BadHex> {
+    let text = synod_input::word(text);
+    hex::decode(text.strip_prefix("0x").unwrap_or(&text)).map_err(BadHex::Digits)
+}
+
+pub fn fixed<const N: usize>(text: &str) -> Result<[u8; N], BadHex> {
     let bytes = typed_hex(text)?;
     let found = bytes.len();
-    <[u8; N]>::try_from(bytes).map_err(|_| {
-        format!(
-            "expected {N} bytes ({} hex digits), found {found} bytes",
-            2 * N
-        )
-    })
+    <[u8; N]>::try_from(bytes).map_err(|_| BadHex::Length { expected: N, found })
 }
 
 /// An address that a command only compares. Earlier releases accepted a wrong checksum, also in measured command lines.
-pub fn address_or_warn(text: &str) -> Result<[u8; 20], String> {
+pub fn address_or_warn(text: &str) -> Result<[u8; 20], BadHex> {
     fixed(text).inspect(|_| warn_of_checksums(text))
 }
 

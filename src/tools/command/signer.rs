@@ -56,7 +56,7 @@ pub fn open(source: KeySource<'_>, chain_id: u64) -> anyhow::Result<Wallet> {
 
 fn unlock(file: &Path, password_file: &str) -> anyhow::Result<Wallet> {
     let name = file.display().to_string();
-    let failed = |why: String| anyhow::anyhow!("--keystore {name}: {why}");
+    let failed = |why| anyhow::anyhow!("--keystore {name}: {why}");
     let keystore = Keystore::read(file).map_err(failed)?;
     let password = match path("password-file", password_file)? {
         Some(file) => read(&file, PASSWORD_LEN_MAX)

@@ -1,5 +1,6 @@
 //! Local clusters on the simulator: `synod up`, `devnet`, `bench`, `--join`, the prompt, and the simulated hosts of
-//! `synod deploy`. The production image has none of this.
+//! `synod deploy`. The production image has none of this. It starts processes, and touches the terminal, its data
+//! directories and the local network.
 //!
 //! This crate is internal to Synod and has no stable API.
 

@@ -64,9 +64,8 @@ pub(super) async fn check(spec: &Spec, kms: &Kms, steps: &[Step], ground: &Groun
 async fn public_key(url: &str) -> Result<[u8; 33]> {
     let meta = super::unverified::call_kms(url, "KMS.GetMeta", &serde_json::json!({})).await?;
     let key = meta["k256_pubkey"].as_str().context("it names no key")?;
-    let key =
-        synod_command::parse::typed_hex(key).and_then(|it| synod_command::kms::compressed(&it));
-    key.map_err(anyhow::Error::msg)
+    let key = synod_command::parse::typed_hex(key)?;
+    Ok(synod_command::kms::compressed(&key)?)
 }
 
 /// What a CVM shows to the KMS when it boots.

@@ -1,10 +1,11 @@
-//! `synod deploy`: creates or changes a whole cluster from one file.
-//!
-//! This crate is internal to Synod and has no stable API.
+//! `synod deploy`: creates or changes a whole cluster from one file. It touches the deployment's folder, the providers'
+//! programs, the chain, the nodes and the bucket.
 //!
 //! Each run reads what exists (`cluster`), works out the missing steps (`plan`), checks that they can work
 //! (`preflight`), shows their cost (`summary`) and takes them (`apply`). `payer` keeps a transaction from being paid
 //! twice, and `provider` a CVM from being ordered twice. `apps` then does the same for each application.
+//!
+//! This crate is internal to Synod and has no stable API.
 
 #![doc(hidden)]
 

@@ -1,6 +1,6 @@
 //! Members with a round trip of 200 ms and the timing of `app-compose.yaml`. `SYNOD_ONE_WAY_MS` sets another delay.
 
-use crate::network::partitions::{count, led_with, led_without, check_agreement};
+use crate::network::partitions::{check_agreement, count, led_with, led_without};
 use crate::support::class::Class;
 use crate::support::lan::Lan;
 use crate::support::switch::NetworkFaults;

@@ -1,7 +1,7 @@
 //! The leader stays while a fifth of all frames is lost. `SYNOD_LOSS_S` sets the minimum duration in seconds.
 //! With `SYNOD_AS_DEPLOYED=1`, the nodes use the timing and transport of `app-compose.yaml`.
 
-use crate::network::partitions::{count, led_with, check_agreement};
+use crate::network::partitions::{check_agreement, count, led_with};
 use crate::support::class::Class;
 use crate::support::switch::NetworkFaults;
 use crate::support::turn_alone;

@@ -13,6 +13,7 @@ use synod_election::{Ended, Notice, RepairStep, Stall};
 use synod_log::RESTORED_MARKER;
 use synod_log::storage::folder::Folder as _;
 use synod_proof::{Checkpoint, Signature};
+use synod_replica::HostError;
 use synod_replica::{AnchorState, Anchored, Concern, Contracts, ElectError, Transaction, Warning};
 use synod_wire::{Address, Certificate, ChainView, Hash, Incarnation, SessionPublic, Term, Token};
 use tokio::sync::oneshot;
@@ -104,9 +105,8 @@ impl Machine {
 }
 
 impl synod_etcd::Node for Machine {
-    fn readable(&self) -> Result<(), String> {
-        let has_caught_up = self.state().status.has_caught_up;
-        has_caught_up.then_some(()).ok_or_else(String::new)
+    fn is_readable(&self) -> bool {
+        self.state().status.has_caught_up
     }
 
     fn leader(&self) -> Option<Token> {
@@ -176,15 +176,15 @@ impl synod_replica::Host for Host {
         false
     }
 
-    fn end_founding(&mut self) -> Result<(), String> {
+    fn end_founding(&mut self) -> Result<(), HostError> {
         self.0.disk.marks.lock().unwrap().is_founding = false;
         Ok(())
     }
 
-    fn end_refilling(&mut self) -> Result<(), String> {
+    fn end_refilling(&mut self) -> Result<(), HostError> {
         self.0.disk.marks.lock().unwrap().is_refilling = false;
         let removed = self.0.disk.remove(RESTORED_MARKER);
-        (removed.and_then(|()| self.0.disk.sync())).map_err(|why| why.to_string())
+        (removed.and_then(|()| self.0.disk.sync())).map_err(Into::into)
     }
 
     fn affords_restart(&self) -> bool {
@@ -255,7 +255,7 @@ impl Contracts for Wallet {
         &self,
         term: Term,
         block: u64,
-    ) -> BoxFuture<'_, Result<Option<Transaction>, String>> {
+    ) -> BoxFuture<'_, Result<Option<Transaction>, HostError>> {
         let tx = Hash::ZERO;
         ready(
             match self.0.1.reaches_chain() && !world().chain.hides_events.get() {
@@ -263,13 +263,13 @@ impl Contracts for Wallet {
                     .chain
                     .has_election(term)
                     .then_some(Transaction { tx, block })),
-                false => Err("the chain is unreachable".to_owned()),
+                false => Err("the chain is unreachable".into()),
             },
         )
         .boxed()
     }
 
-    fn seat(&self, tokens: &[Token]) -> BoxFuture<'static, Result<Transaction, String>> {
+    fn seat(&self, tokens: &[Token]) -> BoxFuture<'static, Result<Transaction, HostError>> {
         let (me, tokens, tx) = (*self.0.0.lock().unwrap(), tokens.to_vec(), Hash::ZERO);
         let mined = self.transact(async move |world| {
             let mut contract = world.chain.mine().await;
@@ -282,7 +282,7 @@ impl Contracts for Wallet {
             are_seated.then_some(Transaction { tx, block })
         });
         mined
-            .map(|it| it.flatten().ok_or_else(|| "not mined".to_owned()))
+            .map(|it| it.flatten().ok_or_else(|| "not mined".into()))
             .boxed()
     }
 
@@ -290,12 +290,12 @@ impl Contracts for Wallet {
         &self,
         checkpoint: &Checkpoint,
         signatures: &[Signature],
-    ) -> BoxFuture<'static, Result<(), String>> {
+    ) -> BoxFuture<'static, Result<(), HostError>> {
         let (checkpoint, signatures) = (*checkpoint, signatures.to_vec());
         let mined = self
             .transact(async move |world| world.chain.record_anchor(checkpoint, &signatures).await);
         mined
-            .map(|it| it.ok_or("the chain is unreachable")?)
+            .map(|it| Ok(it.ok_or("the chain is unreachable")??))
             .boxed()
     }
 }

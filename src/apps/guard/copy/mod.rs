@@ -17,6 +17,7 @@ use super::gate::{Gate, Publisher};
 use super::options::Options;
 use super::processes;
 use super::program::{self, Signals};
+use crate::options::Task;
 use session::Session;
 use status::Status;
 use std::fs::File;
@@ -33,9 +34,7 @@ const IGNORED: [&str; 2] = ["lost+found", ".synod"];
 
 pub struct Replication {
     pub import: Option<PathBuf>,
-    pub exports: bool,
-    /// No program runs, and `--dir` is not used.
-    pub ignores_dir: bool,
+    pub mode: Mode,
     pub lease: Duration,
     pub waits: bool,
     pub commit_on: CommitOn,
@@ -44,8 +43,25 @@ pub struct Replication {
     pub health: Option<SocketAddr>,
     /// Each copy reports its host name and its state to the cluster's operators.
     pub publishes: bool,
-    /// What `--compose` describes. The program is then its runner.
-    pub application: Option<Application>,
+}
+
+/// What guard is asked to do with a volume.
+pub enum Mode {
+    /// Run a program.
+    Program,
+    /// Run what `--compose` describes. The program is then its runner.
+    Application(Box<Application>),
+    /// Export, list or delete, and run nothing.
+    Task(Task),
+}
+
+impl Replication {
+    pub(crate) fn application(&self) -> Option<&Application> {
+        match &self.mode {
+            Mode::Application(application) => Some(application),
+            Mode::Program | Mode::Task(_) => None,
+        }
+    }
 }
 
 /// Checks the directory, starts the health server, connects, and leaves the rest to `work`.
@@ -55,7 +71,11 @@ pub(crate) fn serve(
     work: impl AsyncFnOnce(&Arc<Session>, &mut Signals) -> Result<u8, Failure>,
 ) -> Result<u8, Failure> {
     let dir = &options.dir;
-    let mounts = !replication.exports && !replication.ignores_dir;
+    let (mounts, uses_dir) = match replication.mode {
+        Mode::Program | Mode::Application(_) => (true, true),
+        Mode::Task(Task::Export(_)) => (false, true),
+        Mode::Task(Task::ListSnapshots | Task::Delete) => (false, false),
+    };
     if mounts {
         synod_mount::probe(dir)?;
         if !processes::are_visible() {
@@ -67,11 +87,11 @@ pub(crate) fn serve(
     }
     let import = replication.import.as_ref();
     let imports_in_place = import.and_then(|it| it.canonicalize().ok()).as_ref() == Some(dir);
-    if !replication.ignores_dir {
+    if uses_dir {
         cover::remove(dir)?;
     }
     let disk = File::open(dir)?;
-    if !imports_in_place && !replication.ignores_dir {
+    if !imports_in_place && uses_dir {
         require_empty(dir, mounts)?;
         if mounts {
             cover::place(dir)?;
@@ -87,7 +107,7 @@ pub(crate) fn serve(
         if let Some(address) = replication.health {
             let address = health::listen(address, &status).await?;
             tracing::info!("health and metrics are on http://{address}");
-            let domain = replication.application.as_ref().and_then(gateway_domain);
+            let domain = replication.application().and_then(gateway_domain);
             tokio::spawn(Arc::clone(&status.control).identify(options, domain));
         }
         let session = tokio::select! {
@@ -110,7 +130,7 @@ pub(crate) fn serve(
 }
 
 fn open_gate(replication: &Replication, status: &Arc<Status>) -> anyhow::Result<Arc<Gate>> {
-    let publisher = match &replication.application {
+    let publisher = match replication.application() {
         Some(application) => application
             .require_held_output()
             .map(|()| Publisher::Caller)?,
@@ -127,7 +147,7 @@ fn gateway_domain(application: &Application) -> Option<String> {
 
 /// Replaces this process with a new guard. An application needs a new container, which Docker starts.
 fn restart(replication: &Replication) -> Failure {
-    if replication.application.is_some() {
+    if replication.application().is_some() {
         return Exit::Unavailable.with("guard starts again for the application owner's request");
     }
     let mut words = std::env::args_os();

@@ -2,12 +2,13 @@
 //! waits for the network or the file system.
 
 use super::control::Control;
+use crate::lock;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Condvar, Mutex};
 use std::time::{Duration, Instant};
 use synod_api::types::CopyState;
 use synod_volume::PackId;
@@ -103,7 +104,7 @@ pub(crate) struct Waiting<'a>(&'a Status, u64);
 
 impl Drop for Waiting<'_> {
     fn drop(&mut self) {
-        self.0.lock().requests.remove(&self.1);
+        lock(&self.0.shared).requests.remove(&self.1);
     }
 }
 
@@ -138,38 +139,34 @@ impl Status {
         })
     }
 
-    fn lock(&self) -> MutexGuard<'_, Shared> {
-        self.shared.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// While there is a reason, the program is frozen, `/health` fails with that text, and the lease is kept.
     pub(crate) fn set_blocked(&self, reason: Option<String>) {
-        self.lock().blocked = reason;
+        lock(&self.shared).blocked = reason;
         self.changed.notify_all();
     }
 
     /// While there is a stall, `/health` fails with its reason, but the program runs.
     pub(crate) fn set_stall(&self, stall: Option<Stall>) {
-        self.lock().stall = stall;
+        lock(&self.shared).stall = stall;
     }
 
     pub(crate) fn set_readiness(&self, readiness: Readiness) {
-        self.lock().readiness = readiness;
+        lock(&self.shared).readiness = readiness;
     }
 
     /// Closes an application's ports for good.
     pub(crate) fn leave(&self) {
-        self.lock().is_leaving = true;
+        lock(&self.shared).is_leaving = true;
     }
 
     /// Whether an application's ports may be open.
     pub(crate) fn takes_clients(&self) -> bool {
-        let (now_ms, shared) = (self.now_ms(), self.lock());
+        let (now_ms, shared) = (self.now_ms(), lock(&self.shared));
         shared.phase == Phase::Running && !shared.is_leaving && shared.time_to_run(now_ms).is_some()
     }
 
     pub(super) fn stall(&self) -> Stall {
-        self.lock().stall.clone().unwrap_or_default()
+        lock(&self.shared).stall.clone().unwrap_or_default()
     }
 
     pub(crate) fn health(&self) -> Health {
@@ -182,27 +179,27 @@ impl Status {
     }
 
     pub(crate) fn set_warning(&self, warning: Warning) {
-        self.lock().warning = Some(warning);
+        lock(&self.shared).warning = Some(warning);
     }
 
     pub(super) fn warning(&self) -> Option<String> {
-        let read = self.lock().warning.clone()?;
+        let read = lock(&self.shared).warning.clone()?;
         read()
     }
 
     /// The unverified signatures that `POST /approval` has received since the last call. It takes them only while this
     /// copy is blocked, or its reads wait for a pack.
     pub(crate) fn take_approvals(&self) -> Vec<String> {
-        std::mem::take(&mut self.lock().approvals)
+        std::mem::take(&mut lock(&self.shared).approvals)
     }
 
     /// The names of the standbys that publish themselves. It is empty unless this copy publishes too.
     pub(crate) fn standbys(&self) -> Vec<String> {
-        self.lock().standbys.clone()
+        lock(&self.shared).standbys.clone()
     }
 
     pub(crate) fn is_blocked(&self) -> bool {
-        self.lock().blocked.is_some()
+        lock(&self.shared).blocked.is_some()
     }
 
     /// Whether the program does not run, and no takeover is under way.
@@ -216,12 +213,12 @@ impl Status {
     }
 
     pub(crate) fn set_metrics(&self, metrics: Metrics) {
-        self.lock().metrics = Some(Arc::new(metrics));
+        lock(&self.shared).metrics = Some(Arc::new(metrics));
     }
 
     /// Marks a wait for the cluster or the bucket. After a request to stop, one that lasts `--commit-timeout` ends guard.
     pub(crate) fn waiting(&self) -> Waiting<'_> {
-        let requests = &mut self.lock().requests;
+        let requests = &mut lock(&self.shared).requests;
         let id = requests.last_key_value().map_or(0, |(last, _)| last + 1);
         requests.insert(id, Instant::now());
         Waiting(self, id)
@@ -229,7 +226,7 @@ impl Status {
 
     /// How long the lease has not been renewed, the program has been frozen, or a request has been open.
     pub(crate) fn stalled_for(&self) -> Duration {
-        let shared = self.lock();
+        let shared = lock(&self.shared);
         let oldest = shared.requests.values().next().map(Instant::elapsed);
         shared.renewed_at.elapsed().max(oldest.unwrap_or_default())
     }
@@ -245,11 +242,11 @@ impl Status {
     }
 
     pub(super) fn has_lease(&self) -> bool {
-        self.now_ms() < self.lock().lease_until_ms
+        self.now_ms() < lock(&self.shared).lease_until_ms
     }
 
     pub(crate) fn set_lease(&self, lease_until_ms: u64, runs_until_ms: u64) {
-        let (now_ms, mut shared) = (self.now_ms(), self.lock());
+        let (now_ms, mut shared) = (self.now_ms(), lock(&self.shared));
         shared.lease_until_ms = lease_until_ms;
         if std::mem::replace(&mut shared.runs_until_ms, runs_until_ms) != runs_until_ms {
             if shared.time_to_run(now_ms).is_some() {
@@ -261,12 +258,12 @@ impl Status {
 
     pub(crate) fn may_run(&self) -> bool {
         let now_ms = self.now_ms();
-        self.lock().time_to_run(now_ms).is_some()
+        lock(&self.shared).time_to_run(now_ms).is_some()
     }
 
     /// Blocks while [`Self::may_run`] stays as given, for `limit` at most.
     pub(crate) fn wait_while(&self, may_run: bool, limit: Duration) {
-        let (now_ms, shared) = (self.now_ms(), self.lock());
+        let (now_ms, shared) = (self.now_ms(), lock(&self.shared));
         let left = shared.time_to_run(now_ms);
         if left.is_some() == may_run {
             let limit = limit.min(left.unwrap_or(limit));
@@ -275,12 +272,12 @@ impl Status {
     }
 
     pub(crate) fn set_phase(&self, phase: Phase) {
-        self.lock().phase = phase;
+        lock(&self.shared).phase = phase;
         self.changed.notify_all();
     }
 
     pub(crate) fn phase(&self) -> Phase {
-        self.lock().phase
+        lock(&self.shared).phase
     }
 
     pub(crate) fn state(&self) -> CopyState {
@@ -289,7 +286,7 @@ impl Status {
 
     /// The state, and its reason if it has one.
     pub(super) fn explain(&self) -> (CopyState, Option<String>) {
-        let (now_ms, shared) = (self.now_ms(), self.lock());
+        let (now_ms, shared) = (self.now_ms(), lock(&self.shared));
         if shared.blocked.is_some() {
             return (CopyState::Blocked, shared.blocked.clone());
         }
@@ -318,7 +315,7 @@ impl Status {
 
     /// A signature that is known to be the owner's always gets a place, so that strangers cannot keep it out.
     pub(super) fn add_approval(&self, is_owners: bool, signature: String) -> Result<(), Refusal> {
-        let mut shared = self.lock();
+        let mut shared = lock(&self.shared);
         if shared.blocked.is_none() && !shared.stall.as_ref().is_some_and(|it| it.takes_approval) {
             return Err(Refusal::NotBlocked);
         }
@@ -332,44 +329,44 @@ impl Status {
     }
 
     pub(crate) fn set_standbys(&self, names: Vec<String>) {
-        self.lock().standbys = names;
+        lock(&self.shared).standbys = names;
     }
 
     pub(crate) fn set_checkpoint_overdue(&self, is_overdue: bool) {
-        self.lock().is_checkpoint_overdue = is_overdue;
+        lock(&self.shared).is_checkpoint_overdue = is_overdue;
     }
 
     pub(super) fn is_checkpoint_overdue(&self) -> bool {
-        self.lock().is_checkpoint_overdue
+        lock(&self.shared).is_checkpoint_overdue
     }
 
     /// Records that the program has ended with an error, or was killed for a hand-over.
     pub(crate) fn fail(&self) {
-        self.lock().has_failed = true;
+        lock(&self.shared).has_failed = true;
     }
 
     pub(crate) fn has_failed(&self) -> bool {
-        self.lock().has_failed
+        lock(&self.shared).has_failed
     }
 
     pub(crate) fn set_unchecked(&self, is_unchecked: bool) {
-        self.lock().is_unchecked = is_unchecked;
+        lock(&self.shared).is_unchecked = is_unchecked;
     }
 
     pub(super) fn is_unchecked(&self) -> bool {
-        self.lock().is_unchecked
+        lock(&self.shared).is_unchecked
     }
 
     pub(crate) fn count_freeze(&self) {
-        self.lock().freezes += 1;
+        lock(&self.shared).freezes += 1;
     }
 
     pub(super) fn freezes(&self) -> u64 {
-        self.lock().freezes
+        lock(&self.shared).freezes
     }
 
     pub(super) fn engine_metrics(&self) -> Vec<Metric> {
-        let metrics = self.lock().metrics.clone();
+        let metrics = lock(&self.shared).metrics.clone();
         metrics.map_or(Vec::new(), |read| read())
     }
 }

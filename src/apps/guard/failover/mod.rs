@@ -32,7 +32,7 @@ pub fn run(
         _ => {}
     }
     copy::serve(options, replication, async |session, signals| {
-        if let Some(application) = &replication.application
+        if let Some(application) = replication.application()
             && let Break(code) = crate::application::prepare(application, session, signals).await?
         {
             return Ok(code);

@@ -220,7 +220,7 @@ impl Supervisor<'_> {
             }
             was_frozen = is_frozen;
             let is_new = std::mem::replace(&mut count, requests.count()) != count;
-            if is_new && self.replication.application.is_some() {
+            if is_new && self.replication.application().is_some() {
                 status.leave();
             }
             if is_new && is_frozen && asked_at.is_none() {

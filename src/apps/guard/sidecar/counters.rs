@@ -1,11 +1,12 @@
 //! `/counters/NAME`: the node's requests without their nonces, and answers that are already verified.
 
 use super::failure::Failure;
+use crate::lock;
 use axum::http::StatusCode;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 use synod_client::{Client, Counter, Hash};
 use synod_command::parse::{fixed, typed_hex};
 
@@ -59,7 +60,7 @@ impl Counters {
             ));
         }
         let (digest, note) = write.contents()?;
-        let is_known = self.lock().contains_key(name);
+        let is_known = lock(&self.known).contains_key(name);
         if is_known {
             // A counter that the cluster has lost must not start again at 0.
             self.current(name).await?;
@@ -75,7 +76,7 @@ impl Counters {
         let is_expected = |it: &Counter| {
             it.value == expected && expected_digest.is_none_or(|digest| digest == it.digest)
         };
-        let known = self.lock().get(name).cloned().filter(is_expected);
+        let known = lock(&self.known).get(name).cloned().filter(is_expected);
         let last = match known {
             Some(last) => last,
             None => self.current(name).await?,
@@ -99,7 +100,7 @@ impl Counters {
             )
         };
         let state = |it: &Counter| (it.value, it.digest);
-        let seen = self.lock().get(name).map(state);
+        let seen = lock(&self.known).get(name).map(state);
         let found = self.client.read(name).await?;
         if went_back(seen, found.as_ref().map(state)) {
             let why = "The cluster was rolled back: this counter lacks a write that the sidecar has seen.";
@@ -120,7 +121,7 @@ impl Counters {
             "note": format!("0x{}", hex::encode(&counter.note)),
             "receipt": format!("/receipts/operations/{index}/{position}"),
         });
-        let mut known = self.lock();
+        let mut known = lock(&self.known);
         if known
             .get(&counter.name)
             .is_none_or(|it| it.value <= counter.value)
@@ -128,10 +129,6 @@ impl Counters {
             known.insert(counter.name.clone(), counter);
         }
         json
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Counter>> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

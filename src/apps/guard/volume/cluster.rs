@@ -4,12 +4,13 @@ use super::options::VolumeOptions;
 use crate::copy::own_name;
 use crate::copy::session::Session;
 use crate::failure::{Exit, Failure};
+use crate::lock;
 use bytes::Bytes;
 use futures_util::stream::{self, StreamExt};
 use rand_core::{OsRng, RngCore};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use synod_client::{Hash, KeyEpoch, VolumeBackups, VolumeReading, VolumeSummary, VolumeWrite};
 use synod_volume::{
@@ -50,10 +51,6 @@ pub(super) struct Nodes {
     is_leaving: AtomicBool,
     staging: Mutex<Staging>,
     secrets: Mutex<BTreeMap<Epoch, Zeroizing<[u8; 32]>>>,
-}
-
-pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn history(of: synod_client::History) -> History {
@@ -176,18 +173,6 @@ impl Nodes {
                 retained: retained.into_iter().map(position).collect(),
             },
             VolumeBackups::Unknown => Backups::Unknown,
-            VolumeBackups::Unsupported => {
-                let asked_s = self.volume.read().await?.time_ms / 1_000;
-                let ages = self.volume.backup_ages().await?;
-                // The ages are worthless after a pause of this machine, or a step of the cluster's clock.
-                let took_s = (self.volume.read().await?.time_ms / 1_000).abs_diff(asked_s);
-                match ages.filter(|_| took_s <= 2 * BACKUPS_TIMEOUT.as_secs()) {
-                    Some(ages) => {
-                        Backups::Times(ages.iter().map(|it| asked_s.saturating_sub(*it)).collect())
-                    }
-                    None => Backups::Unknown,
-                }
-            }
         })
     }
 

@@ -1,11 +1,11 @@
 //! The lines that the owner signs, and the signatures that guard has been given.
 
-use super::cluster::lock;
 use super::context::{Context, note};
 use super::options::Source;
 use super::wording;
 use crate::approval::{self, Purpose, Request};
 use crate::failure::{Exit, Failure};
+use crate::lock;
 use sha2::{Digest, Sha256};
 use synod_client::Hash;
 use synod_command::files::read_file;

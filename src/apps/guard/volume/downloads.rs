@@ -1,7 +1,7 @@
 //! Tracks the downloads into the cache, so that no range is requested twice, and queues those that nobody waits for.
 
 use super::cache::Cache;
-use super::cluster::lock;
+use crate::lock;
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::{Condvar, Mutex, PoisonError};

@@ -1,11 +1,11 @@
 //! Runs the blocking steps of a start for the supervisor.
 
-use super::cluster::lock;
 use super::context::{Context, note};
 use super::filling::Setback;
 use super::running::Mounted;
 use crate::copy::Replication;
 use crate::failure::{Exit, Failure};
+use crate::lock;
 use std::cell::{Cell, RefCell};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -43,8 +43,7 @@ impl Engine {
             follower: Arc::new(Mutex::new(follower)),
             commit_on: replication.commit_on,
             fsync_folders: replication
-                .application
-                .as_ref()
+                .application()
                 .map(crate::application::fsync_folders),
             has_waited: Cell::new(false),
             awaits_approval: replication.waits && replication.health.is_some(),

@@ -1,11 +1,12 @@
 //! `--export` and `--snapshots` with `--from-bucket`. They need the application's keys, but no cluster.
 
-use super::cluster::{self, KEY_DOMAIN, lock};
+use super::cluster::{self, KEY_DOMAIN};
 use super::context::{is_missing_folder, open_original, settings};
 use super::options::{BucketOptions, Task, VolumeOptions};
 use super::{tasks, wording};
 use crate::copy;
 use crate::failure::{Exit, Failure};
+use crate::lock;
 use crate::options::Options;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};

@@ -1,5 +1,6 @@
 //! The options of a volume.
 
+pub use crate::options::Task;
 use std::path::PathBuf;
 use synod_bucket::Credentials;
 pub use synod_bucket::Location;
@@ -25,12 +26,4 @@ pub struct BucketOptions {
     pub credentials: Option<Credentials>,
     /// PEM.
     pub ca: Option<String>,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Task {
-    /// A snapshot, or else the latest files.
-    Export(Option<u64>),
-    ListSnapshots,
-    Delete,
 }

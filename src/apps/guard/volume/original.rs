@@ -1,8 +1,8 @@
 //! The bucket that `--from-bucket` names. Guard only reads it, and needs no cluster for that.
 
-use super::cluster::lock;
 use super::layout::{Layout, ROOT_RANGE};
 use crate::failure::{Exit, Failure};
+use crate::lock;
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;

@@ -1,6 +1,6 @@
 //! Tracks which requests to the bucket are stuck, and which packs it does not deliver.
 
-use super::cluster::lock;
+use crate::lock;
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};

@@ -1,6 +1,5 @@
 //! A mounted volume, and the threads that commit, checkpoint and check it.
 
-use super::cluster::lock;
 use super::committer::{Committer, Progress, REPAIRED};
 use super::context::Context;
 use super::lag::BucketLag;
@@ -9,6 +8,7 @@ use super::stalls;
 use super::wording;
 use crate::copy::own_name;
 use crate::failure::{Exit, Failure};
+use crate::lock;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

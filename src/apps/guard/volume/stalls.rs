@@ -1,12 +1,12 @@
 //! The thread that reports the reads and writes that wait for the bucket.
 
-use super::cluster::lock;
 use super::context::Context;
 use super::losses::Losses;
 use super::metrics::Findings;
 use super::outages::{Fault, Outages, SILENT_MAX};
 use crate::approval::LOST_PACKS_MAX;
 use crate::copy::status::Stall;
+use crate::lock;
 use std::time::{Duration, Instant};
 use synod_mount::{Served, WaitingReads};
 use synod_volume::{Error, PackId};

@@ -1,11 +1,11 @@
 //! Connects the engine's decisions about a start or a recovery to guard's disk, signatures and output.
 
-use super::cluster::lock;
 use super::context::Context;
 use super::filling::{Setback, fill};
 use super::{conversion, migration, wording};
 use crate::approval::Purpose;
 use crate::failure::Exit;
+use crate::lock;
 use std::cell::RefCell;
 use std::time::{Duration, Instant};
 

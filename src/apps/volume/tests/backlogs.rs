@@ -73,7 +73,7 @@ fn a_takeover_refuses_the_commit_and_removes_the_staged_records() {
 fn a_cold_start_that_loses_staged_records_makes_the_copy_store_them_again() {
     for can_stage in [true, false] {
         let mut lab = backlog();
-        let disks = lab.platform.get().clusters[0].backup(0);
+        let disks = lab.platform.get().clusters[0].backup();
         lab.platform.get().after_staging = Some(Box::new(move |platform| {
             platform.get().clusters[0].cold_start(disks);
             // The disks may be from before feature level 5.
@@ -103,7 +103,7 @@ fn a_commit_is_refused_while_a_staged_record_is_missing() {
 #[test]
 fn a_copy_that_waits_for_its_owner_does_not_stage_again() {
     let mut lab = backlog();
-    let disks = lab.platform.get().clusters[0].backup(0);
+    let disks = lab.platform.get().clusters[0].backup();
     lab.platform.get().clusters[0].restore(disks);
     for _ in 0..3 {
         assert_eq!(lab.writer.commit(&lab.volume), Err(Error::Behind));
@@ -115,7 +115,7 @@ fn a_copy_that_waits_for_its_owner_does_not_stage_again() {
 fn an_approved_commit_keeps_the_records_that_an_audit_took_for_strays() {
     let mut lab = backlog();
     lab.platform.get().after_staging = Some(Box::new(|platform| {
-        let disks = platform.get().clusters[0].backup(0);
+        let disks = platform.get().clusters[0].backup();
         platform.get().clusters[0].restore(disks);
     }));
     assert_eq!(lab.writer.commit(&lab.volume), Err(Error::Behind));

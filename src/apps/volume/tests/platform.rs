@@ -41,7 +41,6 @@ pub(crate) struct Backup {
     pub disks: Disks,
     pub decision: Decision,
     pub position: Position,
-    pub time_s: u64,
 }
 
 pub(crate) struct Nodes {
@@ -71,12 +70,11 @@ impl Nodes {
         }
     }
 
-    pub(crate) fn backup(&self, time_s: u64) -> Backup {
+    pub(crate) fn backup(&self) -> Backup {
         Backup {
             disks: self.disks.clone(),
             decision: self.decision.clone(),
             position: self.position(),
-            time_s,
         }
     }
 
@@ -110,8 +108,6 @@ pub(crate) struct Faults {
     pub silence: f64,
     /// A node does not know the backups, or not yet the newest one.
     pub unknown_backups: f64,
-    /// The node is of release 0.4.0, and gives only the ages of backups.
-    pub old_node: f64,
 }
 
 #[derive(Clone)]

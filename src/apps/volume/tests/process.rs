@@ -148,14 +148,8 @@ impl Cluster for Process {
         if platform.happens(|it| it.unknown_backups) {
             return Ok(Backups::Unknown);
         }
-        let is_old = platform.happens(|it| it.old_node);
         let lags = platform.happens(|it| it.unknown_backups);
         let nodes = &platform.clusters[self.site];
-        if is_old {
-            return Ok(Backups::Times(
-                nodes.backups.iter().map(|it| it.time_s).collect(),
-            ));
-        }
         let mut retained = Vec::from_iter(nodes.backups.iter().map(|it| it.position));
         Ok(Backups::Positions {
             now: nodes.position(),

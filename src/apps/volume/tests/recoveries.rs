@@ -34,7 +34,7 @@ pub(crate) fn export(lab: &Lab, number: Option<u64>) -> Result<Vec<u8>, Error> {
 fn what_the_owner_gives_up_stays_for_30_days_by_both_clocks() {
     let year_s = (365 * DAY_S).cast_signed();
     let mut lab = lab();
-    let backup = lab.platform.get().clusters[0].backup(0);
+    let backup = lab.platform.get().clusters[0].backup();
     (0..40).for_each(|_| lab.checkpoint());
     let (number, newer) = (rewrite(&mut lab), lab.file.clone());
     lab.platform.get().clusters[0].cold_start(backup);
@@ -68,7 +68,7 @@ fn a_restore_ranks_after_new_writes_and_before_the_files_that_it_gave_up() {
         lab.checkpoint();
         let mut expected = lab.file.clone();
         let last = rewrite(&mut lab);
-        let backup = lab.platform.get().clusters[0].backup(0);
+        let backup = lab.platform.get().clusters[0].backup();
         (0..10).for_each(|_| _ = rewrite(&mut lab));
         lab.restore(Source::Snapshot(snapshot));
         lab.checkpoint();
@@ -296,7 +296,7 @@ fn a_frozen_copy_exits_if_a_later_run_has_all_its_writes() {
     let (mut writer, volume) = follower.claim(&reading, Permission::Ordinary).unwrap();
     (0..2).for_each(|_| lab.restart());
     lab.overwrite(10);
-    let disks = lab.platform.get().clusters[0].backup(0);
+    let disks = lab.platform.get().clusters[0].backup();
     lab.platform.get().clusters[0].cold_start(disks);
     assert_eq!(writer.commit(&volume), Err(Error::Behind));
     let result =
@@ -319,7 +319,7 @@ fn the_objects_of_a_restored_cluster_make_room_for_the_approved_commit() {
         let staged = lab.writer.ports().cluster.stage(&counter, &[record]);
         assert_eq!(staged, Ok(true));
     }
-    let backup = lab.platform.get().clusters[0].backup(0);
+    let backup = lab.platform.get().clusters[0].backup();
     lab.platform.get().clusters[0].restore(backup);
     assert_eq!(lab.writer.flush(&lab.volume), Err(Error::Behind));
     let host = TestHost::new(&lab.disk, |_| Some((0, [1; 8])));
@@ -332,7 +332,7 @@ fn the_objects_of_a_restored_cluster_make_room_for_the_approved_commit() {
 #[test]
 fn nothing_is_deleted_before_its_commit_or_after_a_rollback() {
     let mut lab = lab();
-    let (old, file) = (lab.platform.get().clusters[0].backup(0), lab.file.clone());
+    let (old, file) = (lab.platform.get().clusters[0].backup(), lab.file.clone());
     rewrite(&mut lab);
     lab.checkpoint();
     lab.platform.get().pass(10);

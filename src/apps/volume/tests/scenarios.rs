@@ -235,7 +235,7 @@ fn the_bucket_alone_restores_the_last_checkpoint() {
 #[test]
 fn a_restart_remembers_a_rollback_until_the_owner_approves() {
     let mut lab = Lab::new(false, 8 * MIB, NO_SNAPSHOTS);
-    let old = lab.platform.get().clusters[0].backup(0);
+    let old = lab.platform.get().clusters[0].backup();
     lab.append(64 * KIB);
     lab.overwrite(KIB);
     lab.platform.get().clusters[0].cold_start(old);

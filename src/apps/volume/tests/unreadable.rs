@@ -9,7 +9,7 @@ use synod_volume::recovery::{Question, Relation, Request, Source};
 use synod_volume::*;
 
 fn backup(lab: &Lab) -> Backup {
-    lab.platform.get().clusters[lab.site].backup(0)
+    lab.platform.get().clusters[lab.site].backup()
 }
 
 /// Restarts the cluster without a loss. The lab's options accept that.

@@ -94,7 +94,6 @@ impl World {
             refused_deletes: 0.03,
             silence: 0.02,
             unknown_backups: 0.1,
-            old_node: [0.0, 0.0, 0.5, 1.0][rng.random_range(0..4)],
         };
         let sites: [Site; 2] = Default::default();
         // Large files fill packs and quotas, but take most of the time.

@@ -108,11 +108,11 @@ fn signer(number: usize, link: &[u8]) -> &'static str {
 }
 
 /// An address, or a public key in any form.
-fn kms_root(text: &str) -> Result<KmsRoot, String> {
+fn kms_root(text: &str) -> anyhow::Result<KmsRoot> {
     let bytes = typed_hex(text)?;
-    match bytes.len() {
-        20 => address_or_warn(text).map(KmsRoot::Address),
-        33 => fixed(text).map(KmsRoot::Public),
-        _ => synod_command::kms::compressed(&bytes).map(KmsRoot::Public),
-    }
+    Ok(match bytes.len() {
+        20 => KmsRoot::Address(address_or_warn(text)?),
+        33 => KmsRoot::Public(fixed(text)?),
+        _ => KmsRoot::Public(synod_command::kms::compressed(&bytes)?),
+    })
 }

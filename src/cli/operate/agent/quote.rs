@@ -128,9 +128,9 @@ pub(super) fn random() -> anyhow::Result<[u8; 64]> {
     Ok(bytes)
 }
 
-/// As the agent fills it up: zeros at the end.
+/// Parses report data, and pads it with zeros as the agent does.
 pub(crate) fn report_data(text: &str) -> Result<[u8; 64], String> {
-    let given = typed_hex(text)?;
+    let given = typed_hex(text).map_err(|why| why.to_string())?;
     let (mut padded, len) = ([0; 64], given.len());
     let start = padded.get_mut(..len);
     let start = start.ok_or_else(|| format!("report data has at most 64 bytes, found {len}"))?;

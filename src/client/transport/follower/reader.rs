@@ -144,7 +144,10 @@ impl Reader {
                 false => Err(printable(&verdict.to_string())),
             };
             let device = check_device(boot.device_id, is_listed, &history);
-            rulings.push((boot.clone(), device.and(code)));
+            rulings.push((
+                boot.clone(),
+                device.map_err(|why| why.to_string()).and(code),
+            ));
         }
         Ok(Lists {
             read_at,

@@ -16,8 +16,8 @@ const UNAUTHENTICATED: u64 = 16;
 pub(super) struct Starting;
 
 impl Node for Starting {
-    fn readable(&self) -> Result<(), String> {
-        Err("starting".to_owned())
+    fn is_readable(&self) -> bool {
+        false
     }
 
     fn leader(&self) -> Option<Token> {

@@ -3,8 +3,9 @@
 //! The shared keyspace leaves an eighth to the applications. They get at most half together, and each gets at most half
 //! of what the others leave. Bulk work gets three quarters of a caller's share, so that small requests pass it.
 
+use crate::lock;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use synod_wire::Address;
 use tokio::sync::oneshot;
 
@@ -44,10 +45,6 @@ struct State {
     next_waiter: u64,
     /// Each permit that had at least [`State::amount_max`] when it last changed.
     huge: Vec<(Account, usize)>,
-}
-
-pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl State {

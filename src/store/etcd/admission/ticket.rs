@@ -1,8 +1,9 @@
 //! What one call holds, from its arrival until its last byte has been sent.
 
-use super::pool::{Caller, Class, Permit, Pool, lock};
+use super::pool::{Caller, Class, Permit, Pool};
 use super::{Admission, CALL_BYTES, Limit, STREAM_BYTES, STREAM_WINDOW_BYTES};
 use crate::error::{Error, Result};
+use crate::lock;
 use crate::node::Connection;
 use std::sync::{Arc, Mutex};
 use tonic::Code;

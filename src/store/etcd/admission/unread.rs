@@ -1,8 +1,9 @@
 //! Responses that their clients have yet to read. A client may take any time, until somebody else needs the memory.
 
-use super::pool::{Class, Permit, lock};
+use super::pool::{Class, Permit};
 use super::{Admission, Limit, Ticket};
 use crate::error::{Error, Result};
+use crate::lock;
 use crate::store::Stores;
 use bytes::Bytes;
 use std::collections::BTreeMap;

@@ -14,8 +14,16 @@ const RECHECK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// What a user presents to a route outside this API.
 pub enum Credential {
-    Password { name: String, password: String },
+    /// A name and its password.
+    Password {
+        /// The user.
+        name: String,
+        /// The password as it was typed.
+        password: String,
+    },
+    /// The token of an earlier login.
     Session(String),
+    /// The user that a client certificate names.
     Certificate(Identity),
 }
 

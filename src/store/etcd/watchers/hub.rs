@@ -1,9 +1,10 @@
 //! Holds the watchers that have caught up, and wakes each at the first event in its range.
 
 use super::index::{Id, Index};
+use crate::lock;
 use crate::store::Store;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use synod_kv::{KeyRange, Kv, WatchCursor};
 use synod_log::Log;
@@ -53,10 +54,6 @@ impl Inbox {
     pub(super) fn take(&self) -> Vec<(i64, i64)> {
         std::mem::take(&mut *lock(&self.woken))
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Returns when an entry has been applied, or after some time without it.

@@ -24,7 +24,12 @@ pub enum Identity {
         verifier: [u8; 32],
     },
     /// Like `Session`, but the user has its roles also while authentication is disabled. It needs feature level 4.
-    Login { name: String, verifier: [u8; 32] },
+    Login {
+        /// The user.
+        name: String,
+        /// It must equal [`PasswordHash::verifier`].
+        verifier: [u8; 32],
+    },
 }
 
 impl Identity {

@@ -12,18 +12,22 @@ pub const PORT: u16 = 9180;
 const ANSWER_BYTES_MAX: u64 = 1 << 20;
 const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// What the owner asks guard to do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Action {
+    /// Take a volume snapshot.
     Snapshot,
     /// Stop, and ask for the approval to restore this snapshot, or else a checkpoint in the bucket.
     Restore(Option<u64>),
+    /// Withdraw a request to restore.
     CancelRestore,
 }
 
 /// The body of `POST /request`.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Request {
+    /// What the copies are to do.
     pub action: Action,
     /// Of each copy that is to accept the request, once.
     pub challenges: Vec<String>,
@@ -32,6 +36,7 @@ pub struct Request {
 }
 
 impl Request {
+    /// The text that the owner signs.
     pub fn line(&self, app: Address, counter: &str) -> String {
         let action = match self.action {
             Action::Snapshot => "take a snapshot".to_owned(),
@@ -48,7 +53,9 @@ impl Request {
 
 /// What a verified copy has answered.
 pub struct Answer {
+    /// The HTTP status.
     pub code: u16,
+    /// The HTTP body.
     pub body: String,
     /// The DER of the app's CA.
     pub app_ca: Vec<u8>,

@@ -18,7 +18,9 @@ const PROTOCOLS: [&[u8]; 3] = [PROBE, b"postgresql", b"http/1.1"];
 /// Only a port that is closed on a standby may answer a probe.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Probes {
+    /// The port confirms the probe protocol.
     Answer,
+    /// The port does not know that protocol.
     Ignore,
 }
 

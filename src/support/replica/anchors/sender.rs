@@ -40,7 +40,8 @@ impl Sender {
 
     /// Returns when the anchor is mined.
     pub(super) async fn send(&self, (checkpoint, signatures): Signed) -> Result<(), String> {
-        self.contracts.anchor(&checkpoint, &signatures).await
+        let mined = self.contracts.anchor(&checkpoint, &signatures).await;
+        mined.map_err(|why| why.to_string())
     }
 }
 

@@ -2,6 +2,7 @@
 
 use super::{Report, Tasks};
 use crate::backoff::Backoff;
+use crate::host::HostError;
 use crate::host::{Contracts, Transaction};
 use crate::lock;
 use std::sync::{Arc, Mutex};
@@ -37,11 +38,11 @@ impl Lookup {
         contracts: &dyn Contracts,
         term: Term,
         block: u64,
-    ) -> Result<Transaction, String> {
+    ) -> Result<Transaction, HostError> {
         if let Some(record) = self.known(term, block) {
             return Ok(record);
         }
-        let missing = || format!("block {block} has no LeaderElected({term}) event");
+        let missing = || format!("block {block} has no LeaderElected({term}) event").into();
         let result = contracts.election(term, block).await;
         let result = result.and_then(|record| record.ok_or_else(missing));
         match result {

@@ -1,7 +1,7 @@
 //! How long a read of a pack is repeated, and the probe with which a standby tests its bucket.
 
 use super::{PROBE_TIMEOUT, Packs, WINDOW_BYTES};
-use crate::volume::cluster::lock;
+use crate::lock;
 use crate::volume::layout::ROOT_RANGE;
 use crate::volume::outages::{Fault, SILENT_MAX, quote};
 use bytes::Bytes;

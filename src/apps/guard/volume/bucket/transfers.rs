@@ -3,7 +3,7 @@
 //! These downloads make one attempt. After a failure the read misses the cache, and its own request reports the error.
 
 use super::Packs;
-use crate::volume::cluster::lock;
+use crate::lock;
 use crate::volume::downloads::Span;
 use futures_util::{StreamExt, stream};
 use std::cell::Cell;

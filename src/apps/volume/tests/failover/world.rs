@@ -125,7 +125,7 @@ impl World {
             8 => (self.machines.iter_mut()).for_each(|it| it.cut_off_until_ms = until_ms),
             9..13 => machine.stuck_until_ms = until_ms + 25_000,
             13 => self.store.full_until_ms = self.store.full_until_ms.max(until_ms),
-            14..18 => self.old_disks = Some(self.platform.get().clusters[0].backup(0)),
+            14..18 => self.old_disks = Some(self.platform.get().clusters[0].backup()),
             _ => {
                 if let Some(disks) = self.old_disks.take() {
                     self.platform.get().clusters[0].cold_start(disks);

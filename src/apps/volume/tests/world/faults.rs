@@ -21,16 +21,15 @@ pub(super) struct BucketCopy {
 
 impl World {
     pub(super) fn disturb(&mut self, site: usize) {
-        let time_s = self.platform.get().now.cluster_s;
         match self.rng.random_range(0..100) {
             0..20 => {
                 let nodes = &mut self.platform.get().clusters[site];
-                nodes.old_disks.push(nodes.backup(time_s));
+                nodes.old_disks.push(nodes.backup());
             }
             20..30 => {
                 self.log(site, "backup");
                 let nodes = &mut self.platform.get().clusters[site];
-                nodes.backups.push(nodes.backup(time_s));
+                nodes.backups.push(nodes.backup());
                 nodes.backups.drain(..nodes.backups.len().saturating_sub(2));
             }
             30..50 if self.settings.has_bucket => self.copy_bucket(site),
@@ -57,14 +56,8 @@ impl World {
 
     fn step_clock(&mut self) {
         let step_s = [300, 3_600, 40 * DAY_S][self.rng.random_range(0..3)].cast_signed();
-        // The ages that a node of release 0.4.0 gives rely on a cluster time that never goes back.
-        let kinds = if self.platform.get().faults.old_node > 0.0 {
-            3
-        } else {
-            4
-        };
         let (guard_s, cluster_s) =
-            [(step_s, 0), (-step_s, 0), (0, step_s), (0, -step_s)][self.rng.random_range(0..kinds)];
+            [(step_s, 0), (-step_s, 0), (0, step_s), (0, -step_s)][self.rng.random_range(0..4)];
         self.platform.get().step_clocks(guard_s, cluster_s);
         self.count("clock step");
     }
@@ -139,11 +132,11 @@ impl World {
                 "restored backup"
             }
             (13, ..) => {
-                nodes.restore(Nodes::new(nodes.id, self.quota_bytes).backup(0));
+                nodes.restore(Nodes::new(nodes.id, self.quota_bytes).backup());
                 "total loss"
             }
             _ => {
-                nodes.cold_start(nodes.backup(0));
+                nodes.cold_start(nodes.backup());
                 "cold start"
             }
         };
