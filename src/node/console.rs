@@ -39,6 +39,7 @@ pub const FILES: &[(&str, &str)] = &files![
     "overview.css",
     "overview.js",
     "poll.js",
+    "progress.js",
     "session.js",
     "spacetime.js",
     "state.js",

@@ -66,7 +66,7 @@ deployed("users sign in to a deployed cluster, and root sees the users and backu
   await site.etcd("auth/enable", {});
 
   await open(`${site.url}#admin`);
-  await expectHealth(page, "healthy");
+  await expectHealth(page, "unreplicated");
   await expect(page.locator("#users-note")).toContainText("sign in");
   await signIn(page, MARKUP, "wrong");
   await expect(page.locator("#token-error")).toContainText("password is wrong");

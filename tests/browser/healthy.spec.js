@@ -131,7 +131,7 @@ test("the trade form takes what people type, and a note stays text @gate", async
   await capture(page, "own-timeline");
 });
 
-test("a double click or a repeated Enter writes once", async ({ page, open }) => {
+test("a double click or a repeated Enter makes one offer", async ({ page, open }) => {
   const writes = [];
   page.on("request", request => request.method() === "POST" && writes.push(new URL(request.url()).pathname));
   /** The second click comes after the first write has finished. */
@@ -144,14 +144,13 @@ test("a double click or a repeated Enter writes once", async ({ page, open }) =>
   };
   await open(cluster.url(2));
   await expectHealth(page, "healthy");
-  await doubleClick("Add 1", "#added", "Committed");
   await goTo(page, "Ledger");
   await page.getByLabel("Credits").fill("1");
   await page.getByLabel("With", { exact: true }).fill("3");
   await doubleClick("Send offer", "#traded", "Node 2 sold 1 credit");
   await page.keyboard.press("Enter");
   await expect(page.locator("#traded")).toContainText("Enter the credits");
-  expect(writes).toEqual(["/increment", "/trades"]);
+  expect(writes).toEqual(["/trades"]);
 });
 
 test("amounts, prices and partners are parsed leniently, or refused with a reason", async ({ page, open }) => {
@@ -273,7 +272,7 @@ test("states that a local cluster cannot reach are shown too", async ({ page, op
   await expect(page.locator("#elections")).toHaveText("Term 1 has not started in the log yet");
   await expect(page.locator("#failures")).toContainText("Owners accepted a loss of data 2 times.");
   status = { term: 3, log_terms: [1, 3].map(term => ({ term, leader: 3, tx: "0x", block: term, voted_muted: [] })) };
-  await expect(page.locator("#elections li")).toHaveText([/^Term 3: node 3/, /^Term 2: no leader/, /^Term 1/]);
+  await expect(page.locator("#elections li")).toHaveText([/^Term 3: node 3/, /^Term 2: nobody/, /^Term 1/]);
   await goTo(page, "Timeline");
   await expect(page.locator("#lines li").last()).toContainText(text);
   await page.unrouteAll({ behavior: "wait" });

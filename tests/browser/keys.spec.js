@@ -158,7 +158,6 @@ test.describe(() => {
 
     // A new cluster on loopback gives neither of these refusals.
     for (const [status, message, advice] of [
-      [412, "synod: the key-value store needs feature level 2", "synod upgrade"],
       [403, "the etcd API needs TLS that ends inside the node", "--http-tls cluster"],
     ]) {
       await page.route("**/v3/kv/range", route => route.fulfill({ status, json: { message } }));

@@ -2,7 +2,7 @@
 
 import { html, icon, svg } from "./dom.js";
 import { duration, number, plural } from "./format.js";
-import { isRejected, liars, trustOf } from "./health.js";
+import { isRejected, isStalled, liars, trustOf } from "./health.js";
 import { state } from "./state.js";
 
 /** @import { Member, Tone } from "./types.js" */
@@ -31,8 +31,10 @@ export function roleOf(member) {
   if (own?.phase === "read_only") return role("Read-only", "bad", "warning", true);
   if (member.state === "FAILED") return role("Failed", "bad", "stop", false);
   if (member.state === "SUSPECTED") return role("Suspected", "warn", "warning", false);
+  if (member.left) return role("Left", "neutral", "offline", false);
   if (member.state === "UNKNOWN") return role("Not seen yet", "neutral", "wait", false);
   if (member.muted) return role("Catching up", "info", "wait", true);
+  if (isStalled(state, id)) return role("Stalled", "warn", "warning", true);
   if (!member.seated) return role("No vote yet", "info", "wait", true);
   if (state.status?.leader_token === id) return role("Leader", "ok", "leader", true);
   return state.status?.leader_token === null
@@ -67,6 +69,12 @@ function card({ member, id, role: { label, tone, icon: shape, up }, x, y }, newe
       {},
       fact("Lag", lag === null ? (small ? "?" : "unknown") : small ? number(lag) : plural(lag, "entry", "entries")),
       fact("Heartbeat", member.state === "SELF" ? "–" : heard),
+    ),
+    html(
+      "p",
+      { class: "identity" },
+      html("span", {}, `Token ${id}, wallet`),
+      html("code", { title: member.wallet_address }, member.wallet_address),
     ),
     html(
       "footer",

@@ -99,7 +99,7 @@ export function report(id, tone, text) {
 
 /**
  * Makes a double click on a button, or a held Enter key, count as one press. A write can finish between two clicks, and
- * the second may then even land on the next offer's button.
+ * the second may then even land on the next offer's button. Each click counts on a button with `data-repeats`.
  */
 export function ignoreRepeatedPresses() {
   /** @param {Event} event @param {boolean} repeated @param {string} selector */
@@ -108,7 +108,7 @@ export function ignoreRepeatedPresses() {
     event.preventDefault();
     event.stopPropagation();
   };
-  addEventListener("click", event => ignore(event, event.detail > 1, "button"), true);
+  addEventListener("click", event => ignore(event, event.detail > 1, "button:not([data-repeats])"), true);
   addEventListener("keydown", event => ignore(event, event.repeat && event.key === "Enter", "button, form"), true);
 }
 

@@ -10,6 +10,7 @@ import { capital, nodeList, plural, shortHex, time } from "./format.js";
 const LOOKS = {
   healthy: ["ok", "check"],
   degraded: ["warn", "warning"],
+  unreplicated: ["info", "warning"],
   electing: ["info", "vote"],
   starting: ["info", "wait"],
   rejected: ["rejected", "shield"],
@@ -41,8 +42,43 @@ export const liars = status => (status?.signing?.distrusted ?? []).filter(member
 export const warnings = status =>
   (status.conditions ?? []).map(({ cause, action }) => `${capital(cause).replace(/\.$/, "")}. ${action}`);
 
+/** A delay of this length from or to the leader keeps a node from replicating. */
+const STALLING_DELAY_MS = 1000;
+
+/** Whether a member responds, but does not follow the leader's log. @param {State} state @param {number} id */
+export function isStalled({ stalled, lab, status, statuses }, id) {
+  const leader = status?.leader_token;
+  /** @param {{ from: number, to: number, delay_ms: number }} held */
+  const stalls = ({ from, to, delay_ms: ms }) =>
+    ms >= STALLING_DELAY_MS && ((from === leader && to === id) || (from === id && to === leader));
+  const own = statuses.get(id);
+  return stalled.includes(id) || lab?.held.some(stalls) === true || (own?.muted === false && own.phase !== "serving");
+}
+
+/** Why the node that the page acts as may show old data, or an empty text. @param {State} state */
+export function homeProblem(state) {
+  const { home, lab, statuses, unreachableSince } = state;
+  const [own, process] = [statuses.get(home), lab?.nodes.find(node => node.id === home)?.state];
+  if (unreachableSince) return "is unreachable";
+  if (process && process !== "running") return `is ${process}`;
+  if (!own) return lab ? "does not respond" : "";
+  if (own.phase === "waiting_for_majority") return "has no quorum";
+  if (own.phase !== "serving" || own.muted) return "is not serving";
+  return isStalled(state, home) ? "is stalled" : "";
+}
+
 /** @param {State} state @returns {Health} */
 export function assess(state) {
+  const cluster = assessCluster(state);
+  const problem = homeProblem(state);
+  if (!problem || !state.lab || !state.status?.takes_writes || !state.statuses.size || state.unreachableSince) return cluster;
+  const own = `You act as node ${state.home}, which ${problem}, so your writes may fail. Choose another node at the top.`;
+  const detail = `${cluster.detail.replace("Writes commit", "Writes commit at the others")} ${own}`;
+  return cluster.name === "healthy" ? health("degraded", `Node ${state.home} ${problem}.`, own) : { ...cluster, detail };
+}
+
+/** @param {State} state @returns {Health} */
+function assessCluster(state) {
   const { status, lab, unreachableSince, statuses } = state;
   if (unreachableSince) {
     const who = lab ? "synod up" : status ? `Node ${status.token_id}` : "This node";
@@ -82,22 +118,26 @@ export function assess(state) {
 }
 
 /** @param {State} state @param {Status} status @returns {Health} */
-function assessServing({ members, lab }, status) {
+function assessServing(state, status) {
+  const { members, lab } = state;
   /** @param {(member: Member) => boolean} test */
   const those = test => members.filter(test).map(member => member.token_id);
   /** @param {number[]} ids */
   const are = ids => `${capital(nodeList(ids))} ${ids.length === 1 ? "is" : "are"}`;
   const rejected = those(isRejected);
-  const silent = those(member => isSilent(member) && !isRejected(member));
+  /** @param {Member} member */
+  const isDown = member => isSilent(member) || lab?.nodes.some(it => it.id === member.token_id && it.state !== "running") === true;
+  const silent = those(member => isDown(member) && !isRejected(member));
+  const stalled = those(member => !isDown(member) && !isRejected(member) && isStalled(state, member.token_id));
   const recovering = those(member => member.muted && !isRejected(member));
   const leader = status.leader_token;
   const [liar] = liars(status);
   if (leader === null || silent.includes(leader) || leader === liar?.token_id) {
     return health("electing", "The cluster is electing a leader.", "Writes wait until the election ends.");
   }
-  const up = members.length - silent.length - rejected.length;
-  const spare =
-    up - those(member => !isSilent(member) && (member.muted || !member.seated)).length - status.required_votes;
+  const up = members.length - silent.length - rejected.length - stalled.length;
+  const voting = those(member => !isDown(member) && !isRejected(member) && !member.muted && member.seated);
+  const spare = voting.filter(id => !stalled.includes(id)).length - status.required_votes;
   const margin =
     spare > 0
       ? `Writes commit. The cluster can tolerate the loss of ${plural(spare, "node")}.`
@@ -120,6 +160,10 @@ function assessServing({ members, lab }, status) {
     const how = running && lab?.partition ? "cut off" : "not responding";
     return health("degraded", `${are(silent)} ${how}; ${rest}`, `${margin} A node that returns catches up by itself.`);
   }
+  if (stalled.length) {
+    const isCutOff = stalled.every(id => lab?.partition?.some(side => side.includes(id) && !side.includes(leader)));
+    return health("degraded", `${are(stalled)} ${isCutOff ? "cut off" : "stalled"}; ${rest}`, margin);
+  }
   if (recovering.length) return health("starting", `${are(recovering)} catching up; ${rest}`, margin);
   const all = `${members.length === 1 ? "The only member is" : `All ${members.length} members are`} up, and node ${leader} leads`;
   const [warning] = warnings(status);
@@ -129,7 +173,7 @@ function assessServing({ members, lab }, status) {
   }
   const who = code.startsWith("volume_") ? "an application" : `node ${status.token_id}`;
   if (warning) return health("degraded", `${all}, but ${who} needs attention.`, warning);
-  return health("healthy", `${all}.`, margin);
+  return health(spare > 0 ? "healthy" : "unreplicated", `${all}.`, margin);
 }
 
 /** Only the exact title VERIFIED counts as verified. @param {Evidence} evidence */

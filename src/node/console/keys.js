@@ -119,7 +119,7 @@ function reveal(key, message) {
   report("key-result", "ok", message);
 }
 
-/** A signed read exists for a key of any age. Below feature level 3, only its write has a receipt. @param {KeyValue} entry */
+/** A signed read exists for a key of any age. @param {KeyValue} entry */
 async function saveReceipt({ key, mod_revision: written }) {
   const nonce = String.fromCharCode(...crypto.getRandomValues(new Uint8Array(32)));
   const read = { key: `0x${toHex(atob(key), "")}`, nonce: `0x${toHex(nonce, "")}`, revision: selection.revision };
@@ -173,9 +173,6 @@ export function init() {
 function explain({ status, message }) {
   if (status === 401 || message.includes("user name is empty")) return "Sign in to see the keys.";
   if (message.includes("permission denied")) return "Your roles do not cover these keys. Enter a prefix that they cover.";
-  if (status === 412) {
-    return "The key-value store needs feature level 2. Update every node, then run “synod upgrade”.";
-  }
   if (status === 403 && message.includes("needs TLS")) {
     return "The node serves keys only over TLS that ends inside it. Run it with --http-tls cluster, and use https://.";
   }

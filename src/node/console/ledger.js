@@ -5,15 +5,18 @@ import { byId, field, html, onClick, report, show } from "./dom.js";
 import { capital, number, outcome, plural, time, tradeSentence } from "./format.js";
 import { parseAmount, parseNote, parsePartner, parsePrice } from "./input.js";
 import { refresh } from "./poll.js";
-import { reportFailure } from "./session.js";
+import { refuseIfDown, reportFailure } from "./session.js";
 import { ROWS_MAX, state } from "./state.js";
 
 /** @import { Child } from "./dom.js" */
 /** @import { Increment, Trade } from "./types.js" */
 
 const writer = new Writer();
-/** The id of the last offer from the form, until its outcome has been shown. */
-let awaited = "";
+/**
+ * The last offer from the form, until its outcome has been shown, and the newest log index at that time.
+ * @type {{ offer: Trade, after: number } | null}
+ */
+let awaited = null;
 /** The node that was sent an offer whose outcome is unknown, or 0. */
 let undecidedAt = 0;
 /** The other node for which the user has been warned about that offer, or 0. */
@@ -61,16 +64,16 @@ function warnOfOtherNode() {
 }
 
 async function offer() {
-  if (writer.busy) return;
-  awaited = "";
-  const node = state.home;
+  if (writer.busy || refuseIfDown("traded")) return;
+  awaited = null;
+  const [node, after] = [state.home, state.trades[0]?.index ?? 0];
   if (undecidedAt && node !== undecidedAt && node !== warnedAt) return warnOfOtherNode();
   const body = readForm();
   if (!body) return;
   report("traded", "neutral", "Sending the offer…");
   try {
     const { trade } = await writer.send(at(node, "/trades"), body, JSON.stringify([node, body]));
-    awaited = trade.id;
+    awaited = { offer: trade, after };
     // Another submit would get a new idempotency key, so it must not find the same offer in the form.
     field("amount").value = "";
     report("traded", "neutral", `Offer ${trade.id} is waiting for node ${trade.with}.`);
@@ -95,7 +98,19 @@ async function answer({ node, trade, action }) {
   }
 }
 
+/** The decision about an offer. After a restart, its node signs it again under a new id. @param {Trade} offer @param {number} after */
+function decisionOn(offer, after) {
+  /** @param {Trade} trade */
+  const terms = trade => JSON.stringify([trade.proposer, trade.type, trade.with, trade.amount, trade.price, trade.note]);
+  /** @param {Trade} trade */
+  const incarnation = trade => Number(trade.id.split("-")[1]);
+  /** @param {Trade} trade */
+  const repeats = trade => (trade.index ?? 0) > after && incarnation(trade) > incarnation(offer) && terms(trade) === terms(offer);
+  return state.trades.find(trade => trade.id === offer.id) ?? state.trades.findLast(repeats);
+}
+
 export function init() {
+  byId("only-trades").addEventListener("change", render);
   byId("trade").addEventListener("submit", event => {
     event.preventDefault();
     void offer();
@@ -150,7 +165,7 @@ function historyRow({ index, timestamp }, ...[operation, amount, price, note, re
     html("td", {}, operation),
     html("td", { class: "number" }, amount),
     html("td", { class: "number" }, price),
-    html("td", {}, html("bdi", {}, note)),
+    html("td", { class: "note" }, html("bdi", {}, note)),
     html("td", {}, result),
   );
 }
@@ -206,12 +221,14 @@ export function render() {
   field("with").placeholder = partners.length ? `node ${partners[0].token_id}` : "";
   renderBalances();
   show("open", ...state.offers.map(offerRow));
-  const writes = [...state.trades, ...state.increments].toSorted((a, b) => (b.index ?? 0) - (a.index ?? 0));
-  show("history", ...writes.slice(0, ROWS_MAX).map(write => ("id" in write ? tradeRow(write) : incrementRow(write))));
-  const decided = state.trades.find(trade => trade.id === awaited);
+  const increments = field("only-trades").checked ? [] : state.increments;
+  const writes = [...state.trades, ...increments].toSorted((a, b) => (b.index ?? 0) - (a.index ?? 0));
+  show("history", ...writes.map(write => ("id" in write ? tradeRow(write) : incrementRow(write))));
+  show("history-note", state.isHistoryCut ? `the newest ${ROWS_MAX} of each kind` : "newest first");
+  const decided = awaited && decisionOn(awaited.offer, awaited.after);
   if (decided) {
     const note = decided.note ? ` Note: ${decided.note}` : "";
     report("traded", decided.status === "settled" ? "ok" : "bad", tradeSentence(decided) + note);
-    awaited = "";
+    awaited = null;
   }
 }

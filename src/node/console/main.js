@@ -4,12 +4,12 @@ import * as admin from "./admin.js";
 import { IN_LAB, post } from "./api.js";
 import * as attestation from "./attestation.js";
 import * as dom from "./dom.js";
-import { assess, clusterTrust } from "./health.js";
+import { assess, clusterTrust, homeProblem } from "./health.js";
 import * as keys from "./keys.js";
 import * as ledger from "./ledger.js";
 import * as overview from "./overview.js";
-import { refresh, startPolling } from "./poll.js";
-import { initSession, renderSession } from "./session.js";
+import { actAs, refresh, startPolling } from "./poll.js";
+import { initSession, renderSession, reportFailure } from "./session.js";
 import { onChange, state } from "./state.js";
 import * as timeline from "./timeline.js";
 
@@ -26,7 +26,7 @@ const FAVICON_COLOURS = {
 };
 
 /** What the experiment controls of `synod up` get from the console. */
-export const host = { dom, state, post, refresh, onChange };
+export const host = { dom, state, post, refresh, onChange, reportFailure };
 
 /** A member chooses its own address, so only a plain web origin becomes a link. @param {[number, string]} member */
 function consoleLink([id, address]) {
@@ -53,13 +53,28 @@ function renderHealth() {
 }
 
 function renderHome() {
-  if (!state.lab) return show("who", state.home > 0 && `Node ${state.home}`);
-  const options = state.lab.nodes.map(({ id }) =>
-    html("option", { value: id, disabled: !state.statuses.has(id) }, `Act as node ${id}`),
-  );
-  show("home", ...options);
+  if (!state.lab) return show("who", !IN_LAB && state.home > 0 && `Node ${state.home}`);
+  const ids = new Set([...state.lab.nodes.map(node => node.id), state.home]);
+  show("home", ...[...ids].map(id => html("option", { value: id }, `Act as node ${id}`)));
   byId("home").hidden = false;
-  field("home").value = String(state.statuses.has(state.selected) ? state.selected : state.home);
+  field("home").value = String(state.home);
+}
+
+/** Marks each panel that shows the data of the page's own node, while that node may be behind. */
+function renderStaleMarks() {
+  const problem = homeProblem(state);
+  for (const mark of document.querySelectorAll(".stale")) {
+    dom.patch(mark, problem && html("span", { class: "pill warn", title: `Node ${state.home} ${problem}` }, "Out of date"));
+  }
+}
+
+/** The choice of a node is part of the address, so that it survives a reload. */
+function initHome() {
+  if (IN_LAB) state.home = Number(/^[1-9]\d*$/.exec(new URLSearchParams(location.search).get("node") ?? "") ?? 1);
+  byId("home").addEventListener("change", () => {
+    actAs(Number(field("home").value));
+    history.replaceState(null, "", `?node=${state.home}${location.hash}`);
+  });
 }
 
 function render() {
@@ -70,6 +85,7 @@ function render() {
   for (const name of VIEWS.keys()) byId(`view-${name}`).hidden = name !== current;
   renderHealth();
   renderHome();
+  renderStaleMarks();
   renderSession();
   VIEWS.get(current)?.render();
 }
@@ -94,12 +110,9 @@ function initTheme() {
 
 dom.ignoreRepeatedPresses();
 initTheme();
+initHome();
 initSession();
 for (const view of VIEWS.values()) view.init();
-byId("home").addEventListener("change", () => {
-  state.selected = Number(field("home").value);
-  refresh();
-});
 addEventListener("hashchange", render);
 addEventListener("resize", render);
 onChange(render);

@@ -6,7 +6,7 @@ import { byId, html, report, show, svg } from "./dom.js";
 import { duration, number, plural, time, tradeSentence } from "./format.js";
 import { warnings } from "./health.js";
 import { refresh } from "./poll.js";
-import { reportFailure } from "./session.js";
+import { refuseIfDown, reportFailure } from "./session.js";
 import { CHART_WINDOW_MS, state } from "./state.js";
 import { usageFigures } from "./usage.js";
 
@@ -19,15 +19,23 @@ const RATE_SAMPLES = 5;
 
 const writer = new Writer();
 
+/** The node of each click that has not been sent yet. @type {number[]} */
+const clicks = [];
+
 async function increment() {
-  if (writer.busy) return;
-  report("added", "neutral", "Waiting for the commit…");
-  try {
-    const result = await writer.send(at(state.home, "/increment?forward=true"), { count: 1 }, "increment");
-    report("added", "ok", `Committed ${number(result.new_value)} in log entry ${number(result.index)}.`);
-    refresh();
-  } catch (error) {
-    reportFailure("added", error);
+  if (refuseIfDown("added")) return;
+  clicks.push(state.home);
+  while (!writer.busy && clicks.length) {
+    report("added", "neutral", "Waiting for the commit…");
+    try {
+      const result = await writer.send(at(Number(clicks.shift()), "/increment?forward=true"), { count: 1 }, "increment");
+      report("added", "ok", `Committed ${number(result.new_value)} in log entry ${number(result.index)}.`);
+      refresh();
+    } catch (error) {
+      const dropped = clicks.splice(0).length;
+      if (dropped && error instanceof Error) error.message = `${plural(dropped, "later click was", "later clicks were")} not sent. ${error.message}`;
+      reportFailure("added", error);
+    }
   }
 }
 
@@ -75,7 +83,7 @@ function elections({ term, log_terms: terms }) {
     const first = index > 0 ? terms[index - 1].term + 1 : entry.term;
     const skipped = first === entry.term - 1 ? `Term ${first}` : `Terms ${first} to ${entry.term - 1}`;
     return [
-      first < entry.term && row("neutral", "", `${skipped}: no leader took office`),
+      first < entry.term && row("neutral", "", `${skipped}: nobody became leader`),
       row(
         entry.term === term ? "info" : "neutral",
         `block ${number(entry.block)}`,
@@ -100,6 +108,7 @@ function failures(status) {
 
 export function render() {
   const { status, home } = state;
+  show("count-source", home > 0 && `at node ${home}`);
   if (!status) return;
   const facts = [
     status.term > 0 && `term ${status.term}`,
@@ -110,7 +119,6 @@ export function render() {
   show("diagram", diagram());
   const own = state.statuses.get(home);
   show("count", own && !own.muted ? number(own.counter_value) : "–");
-  show("count-source", `at node ${home}`);
   show("latency-source", `at node ${status.token_id}`);
   show("writes-source", status.can_write || status.usage ? "last minute" : "sign in to see");
   renderCharts();

@@ -4,6 +4,7 @@
 import { ApiError, IN_LAB, at, forEachLimited, get, hasApiToken, ignoreFailure, repeat } from "./api.js";
 import { EventStream } from "./events.js";
 import { memberProblem } from "./health.js";
+import { stalledMembers } from "./progress.js";
 import { CHART_WINDOW_MS, ROWS_MAX, TRACE_EVENTS_MAX, changed, prepend, state } from "./state.js";
 
 /** @import { Member, Sample, Status, Tone, Trade, TraceRecord } from "./types.js" */
@@ -26,6 +27,15 @@ export function reconnect() {
   state.locked = false;
   stream.close();
   refresh();
+}
+
+/** Makes the page act as another node. @param {number} home */
+export function actAs(home) {
+  const ledgerData = { balances: null, offers: [], trades: [], increments: [], isHistoryCut: false };
+  Object.assign(state, { home, lines: [], ...ledgerData });
+  ledger.node = 0;
+  reconnect();
+  changed();
 }
 
 /** Reloading forgets the token, and everything that was read with it. */
@@ -52,20 +62,19 @@ async function pollCluster() {
   const sendsToken = hasApiToken();
   try {
     const statuses = await fetchStatuses();
-    const home = statuses.has(state.selected) ? state.selected : Math.min(...statuses.keys());
+    if (!IN_LAB) [state.home] = statuses.keys();
+    const [home, isFirst] = [state.home, !state.statuses.size && statuses.size > 0];
     const leaders = [...statuses.values()].filter(status => status.takes_writes);
-    const observer = leaders.toSorted((a, b) => b.term - a.term)[0] ?? statuses.get(home);
+    const observer = leaders.toSorted((a, b) => b.term - a.term)[0] ?? statuses.get(home) ?? [...statuses.values()][0];
     if (observer) {
       const { members } = await get(at(observer.token_id, "/members"));
       // The fault that explains a problem may have been injected during this poll.
       if (IN_LAB && members.some(memberProblem)) await fetchLab();
       observe(observer, members);
+      state.stalled = stalledMembers(observer, members, statuses);
     }
     Object.assign(state, { statuses, unreachableSince: null });
-    if (observer && home !== state.home) {
-      Object.assign(state, { home, lines: [] });
-      reconnect();
-    }
+    if (isFirst) refresh();
     if (sendsToken && statuses.get(home)?.can_write === false) signOut();
   } catch (error) {
     // Any failure leaves the data stale. Under `synod up`, though, the next poll replaces a node that has just stopped.
@@ -141,11 +150,15 @@ function noteHealth({ token_id: witness, takes_writes: leads }, member) {
   problems.delete(id);
 }
 
+/** The first log that the page has seen. A node that is starting reports none. @type {string | null} */
+let logId = null;
+
 /** @param {Status} status @param {Member[]} members */
 function observe(status, members) {
-  const [before, now] = [state.status?.log.log_id, status.log.log_id];
+  const { log_id: current } = status.log;
+  logId ??= current;
   // Another cluster has taken over this address.
-  if (before && now && before !== now) location.reload();
+  if (current && current !== logId) location.reload();
   for (const id of problems.keys()) if (!members.some(member => member.token_id === id)) problems.delete(id);
   for (const member of members) noteHealth(status, member);
   const addresses = new Map(members.map(({ token_id: id, http }) => [id, http ?? state.addresses.get(id) ?? ""]));
@@ -212,8 +225,10 @@ async function pollLedger() {
     return;
   }
   const offers = IN_LAB ? await withAnswerers(trades.open, node) : trades.open;
+  if (node !== state.home) return;
   Object.assign(state, {
     balances,
+    isHistoryCut: Math.max(trades.total_trades, log.total_operations) > ROWS_MAX,
     offers: offers.slice(0, ROWS_MAX),
     trades: prepend(resumes ? state.trades : [], trades.trades),
     increments: prepend(resumes ? state.increments : [], log.operations),

@@ -3,6 +3,7 @@
 import { ApiError, at, get, hasApiToken, hasToken, isUndecided, post, setToken } from "./api.js";
 import { byId, field, report, show } from "./dom.js";
 import { capital } from "./format.js";
+import { assess, homeProblem } from "./health.js";
 import { parseToken } from "./input.js";
 import { reconnect, signOut } from "./poll.js";
 import { state } from "./state.js";
@@ -50,7 +51,42 @@ export function initSession() {
   });
 }
 
+/**
+ * The failures on display whose cause can pass, by the id of their element: each with its text, and whether the page has
+ * seen the cause yet.
+ * @type {Map<string, { text: string, isOver: () => boolean, hasBegun: boolean }>}
+ */
+const passing = new Map();
+
+const isServed = () => !homeProblem(state) && ["healthy", "degraded", "unreplicated"].includes(assess(state).name);
+
+/** @param {string} output @param {string} text @param {() => boolean} isOver */
+function reportUntil(output, text, isOver) {
+  report(output, "bad", text);
+  passing.set(output, { text, isOver, hasBegun: !isOver() });
+}
+
+function clearPastFailures() {
+  for (const [output, failure] of passing) {
+    if (!failure.isOver()) failure.hasBegun = true;
+    else if (failure.hasBegun) {
+      if (byId(output).textContent === failure.text) report(output, "neutral", "");
+      passing.delete(output);
+    }
+  }
+}
+
+/** Reports that nothing can be sent, if the node that the page acts as does not run. @param {string} output */
+export function refuseIfDown(output) {
+  if (!state.lab || state.statuses.has(state.home)) return false;
+  const node = state.home;
+  const text = `Nothing was sent: node ${node} ${homeProblem(state)}. Start or resume it, or act as another node.`;
+  reportUntil(output, text, () => state.home !== node || state.statuses.has(node));
+  return true;
+}
+
 export function renderSession() {
+  clearPastFailures();
   byId("session").hidden = !hasToken() && state.statuses.get(state.home)?.can_write !== false;
   show("session", hasToken() ? "Sign out" : "Sign in");
   document.body.classList.toggle("locked", state.locked);
@@ -60,6 +96,7 @@ export function renderSession() {
 /** The node's explanation, without its advice for programs that call the API. @param {ApiError} error */
 function explain({ code, message }) {
   if (code === "unknown-node") return "The other node is not responding, or is no longer a member.";
+  if (code === "node-down") return "The node is not running.";
   return capital(message.replace(/ (A trade request looks like|See GET |Retry with the same ).*/s, ""));
 }
 
@@ -67,10 +104,12 @@ function explain({ code, message }) {
 export function reportFailure(output, error) {
   if (!(error instanceof ApiError)) throw error;
   if (error.status === 401) {
-    report(output, "bad", `Sign in${hasToken() ? " with the API token" : ""}, then try again.`);
+    reportUntil(output, `Sign in${hasToken() ? " with the API token" : ""}, then try again.`, hasApiToken);
     openDialog();
   } else if (isUndecided(error)) {
     report(output, "warn", `The outcome is unknown. Try again: it takes effect only once. ${explain(error)}`);
+  } else if (error.status === 503) {
+    reportUntil(output, explain(error), isServed);
   } else {
     report(output, "bad", explain(error));
   }

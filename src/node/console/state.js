@@ -14,10 +14,10 @@ export const state = {
   /** The status of each node that responded to the last poll. */
   statuses: /** @type {Map<number, Status>} */ (new Map()),
   lab: /** @type {Lab | null} */ (null),
-  /** The node that the user selected under `synod up`. */
-  selected: 1,
-  /** The node whose ledger is shown and that receives writes. It differs from `selected` while that node is down. */
+  /** The node whose data is shown and that receives writes. Under `synod up`, only the user changes it. */
   home: 0,
+  /** The members that do not keep up with the observer's log. */
+  stalled: /** @type {number[]} */ ([]),
   /** The last known API address of each member. */
   addresses: /** @type {Map<number, string>} */ (new Map()),
   /** When the server that served the page stopped responding. */
@@ -26,6 +26,8 @@ export const state = {
   locked: false,
   balances: /** @type {Balances | null} */ (null),
   offers: /** @type {Trade[]} */ ([]),
+  /** True if there are older trades or increments than those below. */
+  isHistoryCut: false,
   // These four lists are newest first.
   trades: /** @type {Trade[]} */ ([]),
   increments: /** @type {Increment[]} */ ([]),

@@ -15,7 +15,7 @@
  * @property {number} counter_value
  * @property {number} required_votes
  * @property {number} recoveries
- * @property {{ code: string, cause: string, action: string }[]} [conditions] absent up to release 0.3.0
+ * @property {{ code: string, cause: string, action: string }[]} [conditions]
  * @property {boolean} can_elect_without_chain
  * @property {boolean} [checks_variables]
  * @property {{ distrusted: { token_id: number, reason: string, detail: string }[] } | null} signing
@@ -57,6 +57,7 @@
  * @property {string} name
  * @property {string} wallet_address
  * @property {string} state
+ * @property {boolean} [left]
  * @property {boolean} seated
  * @property {boolean} muted
  * @property {number} applied
@@ -70,6 +71,7 @@
 /**
  * @typedef {object} Trade
  * @property {string} id
+ * @property {string} type
  * @property {number} proposer
  * @property {number} with
  * @property {number} payer

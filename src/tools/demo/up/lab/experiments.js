@@ -26,7 +26,7 @@ function nodeCommands(lab, id) {
 }
 
 /** @param {Host} host */
-export function mount({ dom, state, post, refresh, onChange }) {
+export function mount({ dom, state, post, refresh, onChange, reportFailure }) {
   const { byId, field, html, onClick, report, show } = dom;
   const input = html("input", {
     id: "lab-command",
@@ -60,7 +60,7 @@ export function mount({ dom, state, post, refresh, onChange }) {
       refresh();
       return true;
     } catch (error) {
-      report("lab-result", "bad", /** @type {Error} */ (error).message);
+      reportFailure("lab-result", error);
       return false;
     }
   }
