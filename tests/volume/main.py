@@ -13,6 +13,7 @@ import damage
 import faults
 import gate
 import guide
+import housekeeping
 import journeys
 import migration
 import operations
@@ -113,6 +114,7 @@ if arguments.full:
     else:
         print("SKIPPED migration: SYNOD_RELEASED does not name the program of release 0.5.0", file=sys.stderr)
     bucket = [*guide.TESTS, *damage.TESTS, *stalls.TESTS, *owner.TESTS, *recoveries.TESTS, *gate.TESTS, *backlogs.TESTS]
+    bucket += housekeeping.TESTS
     count += run_each("bucket", [*bucket, held_output_survives_faults, pgbench_survives_faults])
     count += run_together("databases", [databases_survive_200_faults])
 if not count:

@@ -71,10 +71,10 @@ BUGS = [
     Bug(
         "the collector ignores the positions of backups",
         "catalog.rs",
-        "retained.iter().any(|it| used.contains(it))",
+        "retained.iter().filter(counts).any(|it| used.contains(it))",
         "false",
     ),
-    Bug("the collector trusts an incomplete list of backups", "catalog.rs", "*complete_to < until.position", "false"),
+    Bug("the collector trusts an incomplete list of backups", "catalog.rs", "*complete_to >= until.position", "true"),
     Bug(
         "the collector takes unknown backups for none",
         "collector.rs",

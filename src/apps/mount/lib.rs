@@ -12,6 +12,7 @@ mod filesystem;
 mod import;
 mod mount;
 mod mounted;
+mod postgres;
 mod queue;
 mod read_ahead;
 mod reads;

@@ -10,6 +10,7 @@ pub use modes::FsyncFolders;
 use super::caller::Process;
 use super::convert::{self, now};
 use crate::commit_on::CommitOn;
+use crate::postgres::Reserves;
 use bytes::Bytes;
 use fuser::{Errno, FileAttr, INodeNo, Notifier};
 use std::collections::{BTreeMap, BTreeSet};
@@ -83,6 +84,7 @@ pub(super) struct State {
     pub is_stopped: bool,
     pub notifier: Option<Notifier>,
     pub fsync_folders: Option<FsyncFolders>,
+    pub reserves: Reserves,
     bucket: Arc<dyn Bucket>,
     commit_on: CommitOn,
     nodes: BTreeMap<Ino, Node>,
@@ -110,6 +112,7 @@ impl State {
             is_stopped: false,
             notifier: None,
             fsync_folders: None,
+            reserves: Reserves::default(),
             bucket,
             commit_on,
             nodes: BTreeMap::new(),

@@ -7,6 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// How long the bucket keeps what a recovery may have left behind.
 pub const HOLD_S: u64 = 30 * 86_400;
+/// How long garbage waits for a list of the cluster's backups. The bucket has a newer root by then, so a deletion can
+/// cost a backup its older files, but never the newest ones.
+pub const BACKUP_WAIT_S: u64 = 7 * 86_400;
 
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Catalog {
@@ -66,6 +69,8 @@ pub(crate) enum Fate {
     Keep,
     /// A later checkpoint should look again.
     Wait,
+    /// Like `Wait`, because the cluster does not say which backups need it.
+    WaitForBackups,
     Delete,
 }
 
@@ -83,28 +88,39 @@ impl Lifetime {
         moment.position = moment.position.min(now.position);
     }
 
-    pub(crate) fn fate(&self, elapsed_s: u64, garbage_s: u64, backups: &Backups) -> Fate {
+    /// `recovery_term` is the term of the cluster's last recovery or restore.
+    pub(crate) fn fate(
+        &self,
+        elapsed_s: u64,
+        garbage_s: u64,
+        backups: &Backups,
+        recovery_term: u64,
+    ) -> Fate {
         if elapsed_s < self.held_until_s {
             return Fate::Keep;
         }
         let is_old = |(_, since_s): &(Moment, u64)| elapsed_s - since_s >= garbage_s;
-        let Some((until, _)) = self.released.filter(is_old) else {
+        let Some((until, since_s)) = self.released.filter(is_old) else {
             return Fate::Wait;
         };
-        let is_in_backup = match backups {
-            Backups::Unknown => return Fate::Wait,
-            Backups::Positions { complete_to, .. } if *complete_to < until.position => {
-                return Fate::Wait;
-            }
-            Backups::Positions { retained, .. } => {
-                let used = self.from.position..=until.position;
-                retained.iter().any(|it| used.contains(it))
-            }
+        let overdue_s = elapsed_s - since_s - garbage_s;
+        let (is_complete, retained) = match backups {
+            Backups::Unknown => (false, &[][..]),
+            Backups::Positions {
+                complete_to,
+                retained,
+                ..
+            } => (*complete_to >= until.position, &retained[..]),
         };
-        if is_in_backup {
-            Fate::Keep
-        } else {
-            Fate::Delete
+        if !is_complete && overdue_s < BACKUP_WAIT_S {
+            return Fate::WaitForBackups;
+        }
+        // The cluster never deletes its backups from before a recovery, so they count only for as long as a hold.
+        let counts = |it: &&Position| it.term >= recovery_term || overdue_s < HOLD_S;
+        let used = self.from.position..=until.position;
+        match retained.iter().filter(counts).any(|it| used.contains(it)) {
+            true => Fate::Keep,
+            false => Fate::Delete,
         }
     }
 }

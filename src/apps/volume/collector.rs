@@ -23,6 +23,8 @@ const RIVALS_MAX: usize = 1 << 16;
 pub(crate) struct Collector {
     now: Moment,
     backups: Backups,
+    /// An export may be reading any checkpoint since it began.
+    is_exported: bool,
     /// The cluster may have lost writes, or the owner has given data up, since the previous checkpoint.
     pub follows_recovery: bool,
 }
@@ -33,6 +35,8 @@ pub(crate) struct Garbage {
     pub roots: Vec<RootId>,
     /// What a later checkpoint can give up. It is the maximum if one of those packs has an old key.
     pub waiting_bytes: u64,
+    /// Some of that waits only for a list of the backups.
+    pub waits_for_backups: bool,
 }
 
 impl Collector {
@@ -41,6 +45,7 @@ impl Collector {
         Self {
             now: Moment::default(),
             backups: Backups::Unknown,
+            is_exported: false,
             follows_recovery: false,
         }
     }
@@ -78,6 +83,7 @@ impl Collector {
                 time_s: reading.time_s,
             },
             backups,
+            is_exported: ports.cluster.is_exported()?,
             follows_recovery: has_decision || has_new_history,
         })
     }
@@ -114,8 +120,13 @@ impl Collector {
     pub(crate) fn give_up(&self, image: &mut Image, garbage_s: u64, epoch: Epoch) -> Garbage {
         let (manifest, catalog) = (&mut image.manifest, &mut image.catalog);
         let elapsed_s = catalog.clock.elapsed_s;
-        let fate = |it: &Lifetime| it.fate(elapsed_s, garbage_s, &self.backups);
-        let mut waiting_bytes = 0_u64;
+        let recovery_term = catalog.history.map_or(0, |it| it.recovery_term);
+        let fate = |it: &Lifetime| match it.fate(elapsed_s, garbage_s, &self.backups, recovery_term)
+        {
+            Fate::Delete if self.is_exported => Fate::Wait,
+            fate => fate,
+        };
+        let (mut waiting_bytes, mut waits_for_backups) = (0_u64, false);
         let packs = manifest.packs.extract_if(.., |number, pack| {
             if pack.retired.is_none() || manifest.snapshots.iter().any(|it| it.needs(pack)) {
                 return false;
@@ -124,7 +135,8 @@ impl Collector {
                 Place::Cluster => Fate::Delete,
                 Place::Bucket => fate(&catalog.packs[number]),
             };
-            if fate == Fate::Wait && !pack.is_orphan() {
+            waits_for_backups |= fate == Fate::WaitForBackups;
+            if matches!(fate, Fate::Wait | Fate::WaitForBackups) && !pack.is_orphan() {
                 let bytes = if pack.epoch == epoch {
                     pack.bytes
                 } else {
@@ -145,6 +157,7 @@ impl Collector {
             packs,
             roots: roots.map(|(id, _)| id).collect(),
             waiting_bytes,
+            waits_for_backups,
         }
     }
 }

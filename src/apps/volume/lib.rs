@@ -46,7 +46,7 @@ pub mod upkeep;
 mod volume;
 mod writer;
 
-pub use catalog::HOLD_S;
+pub use catalog::{BACKUP_WAIT_S, HOLD_S};
 pub use error::Error;
 pub use fencing::{Obstacle, Rules};
 pub use follower::{Follower, Permission};

@@ -167,6 +167,10 @@ pub trait Cluster: Send + Sync {
     fn anchor(&self, index: u64, history: History) -> Result<(), Error>;
     fn has_anchors(&self) -> Result<bool, Error>;
     fn backups(&self) -> Result<Backups, Error>;
+    /// Whether an export may be running. One that begins later reads the newest checkpoint or a snapshot that it lists.
+    fn is_exported(&self) -> Result<bool, Error> {
+        Ok(false)
+    }
 
     /// The names and sizes of all objects.
     fn list(&self) -> Result<BTreeMap<Bytes, u64>, Error>;

@@ -43,7 +43,7 @@ pub(super) fn health(args: &ArgMatches) -> Result<u8, Failure> {
     let address = args.get_one::<String>("address").map_or("", String::as_str);
     let check: Vec<OsString> = all(args, "words");
     match copy::check_health(address) {
-        Ok((text, _)) if text == CopyState::Serving.to_string() && !check.is_empty() => {
+        Ok((text, _)) if CopyState::parse(&text) == CopyState::Serving && !check.is_empty() => {
             let why = std::process::Command::new(&check[0])
                 .args(&check[1..])
                 .env_remove(synod_attest::variables::SECRET_VARIABLE)

@@ -198,6 +198,12 @@ impl Control {
             .map_err(Refusal::NotNow)
     }
 
+    /// Only a mounted copy knows the snapshots.
+    fn lacks_snapshot(&self, number: u64) -> bool {
+        let lacks = |volume: &mut Volume| volume.snapshots().iter().all(|it| it.number != number);
+        self.served().is_some_and(|it| it.with(lacks))
+    }
+
     fn carry_out(&self, action: Action, may_run: bool) -> Result<String, String> {
         if self.served.get().is_some() && !may_run {
             return Err("This copy is frozen, and may have writes that the cluster lacks. Let it resume first.".to_owned());
@@ -210,12 +216,11 @@ impl Control {
                     .with(Volume::take_snapshot);
                 Ok(number.ok_or("This volume keeps no snapshots. Give it a bucket, or set --keep-snapshots.")?.to_string())
             }
+            Action::Restore(Some(number)) if self.lacks_snapshot(number) => {
+                Err(format!("There is no volume snapshot {number}."))
+            }
             Action::Restore(number) => {
-                let folder = folder(
-                    self.disk
-                        .get()
-                        .ok_or("This copy is still starting, or has format 1.")?,
-                );
+                let folder = folder(self.disk.get().ok_or("This copy is still starting.")?);
                 let text = serde_json::Value::from(number).to_string();
                 let written = fs::create_dir_all(&folder)
                     .and_then(|()| fs::write(folder.join(RESTORE_FILE), text));

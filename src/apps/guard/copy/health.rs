@@ -11,6 +11,7 @@ use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
+use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -19,10 +20,10 @@ use synod_api::types::{CopyState, CopyStatus};
 use synod_net::application::Probes;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::Semaphore;
+use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
-const CONNECTIONS_MAX: usize = 64;
+const CONNECTIONS_MAX: usize = 128;
 /// The time for a whole exchange. Each connection carries one.
 const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -49,18 +50,25 @@ pub(super) async fn listen(
     Ok(address)
 }
 
+/// A new connection replaces the oldest one, so idle clients cannot keep a health check out.
 async fn accept(listener: TcpListener, status: Arc<Status>) {
-    let slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
-    while let Ok(slot) = Arc::clone(&slots).acquire_owned().await {
+    let mut open = VecDeque::<JoinHandle<()>>::new();
+    loop {
         let Ok((stream, _)) = listener.accept().await else {
             sleep(ACCEPT_PAUSE).await;
             continue;
         };
+        open.retain(|it| !it.is_finished());
+        if open.len() >= CONNECTIONS_MAX
+            && let Some(oldest) = open.pop_front()
+        {
+            oldest.abort();
+            drop(oldest.await);
+        }
         let status = Arc::clone(&status);
-        tokio::spawn(async move {
+        open.push_back(tokio::spawn(async move {
             drop(timeout(EXCHANGE_TIMEOUT, greet(stream, &status)).await);
-            drop(slot);
-        });
+        }));
     }
 }
 
@@ -116,8 +124,8 @@ async fn respond(status: &Status, request: Request<Incoming>) -> (StatusCode, St
 /// The state's name on the first line, then its reason and any warning.
 fn health(status: &Status) -> (StatusCode, String) {
     let (state, reason) = status.explain();
-    let lines = [Some(state.to_string()), reason, status.warning()];
-    let lines = Vec::from_iter(lines.into_iter().flatten());
+    let lines = [state.to_string()].into_iter().chain(reason);
+    let lines = Vec::from_iter(lines.chain(status.warnings()));
     let code = match state == CopyState::Serving {
         true => StatusCode::OK,
         false => StatusCode::SERVICE_UNAVAILABLE,
@@ -133,7 +141,7 @@ fn describe(status: &Status) -> String {
         }
         (_, explained) => explained,
     };
-    let details = Vec::from_iter(reason.into_iter().chain(status.warning())).join("\n");
+    let details = Vec::from_iter(reason.into_iter().chain(status.warnings())).join("\n");
     let mut copy = CopyStatus {
         state,
         details: details.lines().map(str::to_owned).collect(),

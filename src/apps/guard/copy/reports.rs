@@ -1,15 +1,12 @@
 //! Reports this copy's state to the cluster's operators, for `--publish`. The report is a leased key, so it ends with the
 //! copy. It does not touch the volume's counter, so a frozen or blocked copy can write it, and it changes no approval.
 
-use super::session::Session;
+use super::session::{Session, random_lease};
 use super::status::{Phase, Status};
 use bytes::Bytes;
-use rand_core::{OsRng, RngCore};
 use std::convert::Infallible;
 use std::time::{Duration, Instant};
 use synod_api::types::CopyReport;
-use synod_client::{EtcdError, EtcdMethod};
-use synod_etcd::pb;
 use tokio::time::{sleep, timeout};
 
 const POLL: Duration = Duration::from_millis(500);
@@ -33,8 +30,7 @@ pub(crate) fn plain_name(name: &[u8]) -> String {
 
 /// Runs `work`, and reports this copy's state until that ends. A failure to report never affects `work`.
 pub(super) async fn during<T>(session: &Session, work: impl Future<Output = T>) -> T {
-    // A restored cluster might generate an id again that another copy still uses, so the id is random.
-    let lease = (OsRng.next_u64() >> 1).max(1).cast_signed();
+    let lease = random_lease();
     let reporter = Reporter {
         session,
         lease,
@@ -72,7 +68,9 @@ impl Reporter<'_> {
         let (session, name) = (self.session, own_name());
         loop {
             let (report, started) = (describe(&session.status, &name), Instant::now());
-            match timeout(REQUEST_TIMEOUT, self.store(&report)).await {
+            let value = serde_json::to_vec(&report).expect("a report is plain data");
+            let stored = session.keep_key(&self.key, value.into(), self.lease, TTL);
+            match timeout(REQUEST_TIMEOUT, stored).await {
                 Ok(Ok(())) => {}
                 Ok(Err(why)) if why.is_no_space() => {
                     // No report is better than an outdated one.
@@ -90,35 +88,5 @@ impl Reporter<'_> {
                 sleep(POLL).await;
             }
         }
-    }
-
-    /// Renews the lease, and writes the report unless the cluster has it. It reads the key each time, because a restore
-    /// of the cluster can bring back this lease with an earlier report.
-    async fn store(&self, report: &CopyReport) -> Result<(), EtcdError> {
-        let session = self.session;
-        if !session.renew(self.lease).await? {
-            let grant = pb::LeaseGrantRequest {
-                ttl: TTL.as_secs().cast_signed(),
-                id: self.lease,
-            };
-            let _: pb::LeaseGrantResponse =
-                session.call_once(EtcdMethod::LeaseGrant, &grant).await?;
-        }
-        let value = Bytes::from(serde_json::to_vec(report).expect("a report is plain data"));
-        let range = pb::RangeRequest {
-            key: self.key.clone(),
-            ..Default::default()
-        };
-        let found: pb::RangeResponse = session.call_once(EtcdMethod::Range, &range).await?;
-        if found.kvs.first().is_none_or(|it| it.value != value) {
-            let put = pb::PutRequest {
-                key: self.key.clone(),
-                value,
-                lease: self.lease,
-                ..Default::default()
-            };
-            let _: pb::PutResponse = session.call_once(EtcdMethod::Put, &put).await?;
-        }
-        Ok(())
     }
 }

@@ -6,6 +6,7 @@ use crate::gate::Gate;
 use crate::options::Options;
 use crate::processes;
 use bytes::Bytes;
+use rand_core::{OsRng, RngCore};
 use std::fs::File;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -39,6 +40,11 @@ pub(crate) struct Session {
     /// Refusals are unsigned, so they do not end a program that runs.
     outlasts_refusals: AtomicBool,
     failure: watch::Sender<Option<(Exit, String)>>,
+}
+
+/// An id for an etcd lease. A restored cluster might generate one again that another copy still uses.
+pub(crate) fn random_lease() -> i64 {
+    (OsRng.next_u64() >> 1).max(1).cast_signed()
 }
 
 impl Session {
@@ -205,6 +211,39 @@ impl Session {
         let renewed: pb::LeaseKeepAliveResponse =
             self.call_once(EtcdMethod::LeaseKeepAlive, &request).await?;
         Ok(renewed.ttl > 0)
+    }
+
+    /// Renews or grants the lease, and writes the key unless the cluster has it. It reads the key each time, because a
+    /// restore of the cluster can bring back this lease with an earlier value.
+    pub(crate) async fn keep_key(
+        &self,
+        key: &Bytes,
+        value: Bytes,
+        lease: i64,
+        ttl: Duration,
+    ) -> Result<(), EtcdError> {
+        if !self.renew(lease).await? {
+            let grant = pb::LeaseGrantRequest {
+                ttl: ttl.as_secs().cast_signed(),
+                id: lease,
+            };
+            let _: pb::LeaseGrantResponse = self.call_once(EtcdMethod::LeaseGrant, &grant).await?;
+        }
+        let range = pb::RangeRequest {
+            key: key.clone(),
+            ..Default::default()
+        };
+        let found: pb::RangeResponse = self.call_once(EtcdMethod::Range, &range).await?;
+        if found.kvs.first().is_none_or(|it| it.value != value) {
+            let put = pb::PutRequest {
+                key: key.clone(),
+                value,
+                lease,
+                ..Default::default()
+            };
+            let _: pb::PutResponse = self.call_once(EtcdMethod::Put, &put).await?;
+        }
+        Ok(())
     }
 
     /// If this fails, the lease expires.

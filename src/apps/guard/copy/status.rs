@@ -85,6 +85,7 @@ struct Shared {
     /// Guard has been asked to stop.
     is_leaving: bool,
     warning: Option<Warning>,
+    conditions: Vec<String>,
     approvals: Vec<String>,
     standbys: Vec<String>,
     is_checkpoint_overdue: bool,
@@ -124,6 +125,7 @@ impl Status {
                 readiness: Readiness::Up,
                 is_leaving: false,
                 warning: None,
+                conditions: Vec::new(),
                 approvals: Vec::new(),
                 standbys: Vec::new(),
                 is_checkpoint_overdue: false,
@@ -185,6 +187,17 @@ impl Status {
     pub(super) fn warning(&self) -> Option<String> {
         let read = lock(&self.shared).warning.clone()?;
         read()
+    }
+
+    /// Sets what the owner should know although the program runs, one line each.
+    pub(crate) fn set_conditions(&self, conditions: Vec<String>) {
+        lock(&self.shared).conditions = conditions;
+    }
+
+    /// The lines that follow the state and its reason in `/health`.
+    pub(super) fn warnings(&self) -> Vec<String> {
+        let conditions = lock(&self.shared).conditions.clone();
+        self.warning().into_iter().chain(conditions).collect()
     }
 
     /// The unverified signatures that `POST /approval` has received since the last call. It takes them only while this
@@ -313,7 +326,7 @@ impl Status {
         }
     }
 
-    /// A signature that is known to be the owner's always gets a place, so that strangers cannot keep it out.
+    /// A signature that is known to be the owner's always gets a place, so that other clients cannot keep it out.
     pub(super) fn add_approval(&self, is_owners: bool, signature: String) -> Result<(), Refusal> {
         let mut shared = lock(&self.shared);
         if shared.blocked.is_none() && !shared.stall.as_ref().is_some_and(|it| it.takes_approval) {

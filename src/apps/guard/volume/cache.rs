@@ -147,7 +147,7 @@ impl Cache {
             contents: Mutex::new(contents),
             warning: Once::new(),
         };
-        cache.evict(cache.limit_bytes);
+        cache.evict();
         Ok(cache)
     }
 
@@ -233,24 +233,17 @@ impl Cache {
         let mut contents = self.contents();
         contents.drop_from_memory(id, &range);
         contents.is_failing = written.is_err();
-        let mut target_bytes = self.limit_bytes;
         match &written {
             Ok(()) => contents.add(id, range),
-            Err(why) => {
+            // Nothing is evicted to make room: on a nearly full disk, that would be the packs that are being read.
+            Err(_) => {
                 contents.keep_in_memory(id, offset, bytes);
                 // A part of the write may have reached the disk.
                 contents.add_file(id, &self.path(id));
-                // Old packs make room for the next write.
-                if matches!(
-                    why.kind(),
-                    ErrorKind::StorageFull | ErrorKind::QuotaExceeded
-                ) {
-                    target_bytes = target_bytes.min(contents.total_bytes.saturating_sub(len));
-                }
             }
         }
         drop(contents);
-        self.evict(target_bytes);
+        self.evict();
         if let Err(why) = written {
             let remedy = "More reads go to the bucket. Free some space on the disk beneath --dir";
             self.warning
@@ -275,13 +268,13 @@ impl Cache {
         }
     }
 
-    /// Removes the packs that were used longest ago, until the others fit in `target_bytes`.
-    fn evict(&self, target_bytes: u64) {
+    /// Removes the packs that were used longest ago, until the others fit.
+    fn evict(&self) {
         loop {
             let mut contents = self.contents();
             let files = contents.files.iter();
             let oldest = files.min_by_key(|(_, it)| it.last_used).map(|(id, _)| *id);
-            let Some(id) = oldest.filter(|_| contents.total_bytes > target_bytes) else {
+            let Some(id) = oldest.filter(|_| contents.total_bytes > self.limit_bytes) else {
                 return;
             };
             contents.remove(id);

@@ -329,6 +329,11 @@ impl Cluster for Nodes {
         })
     }
 
+    fn is_exported(&self) -> Result<bool, Error> {
+        self.session
+            .wait_for(async { Ok(super::exports::may_be_running(&self.session).await) })
+    }
+
     fn list(&self) -> Result<BTreeMap<Bytes, u64>, Error> {
         self.retry(async || self.volume.list().await)
     }

@@ -1,7 +1,9 @@
 //! Runs the blocking steps of a start for the supervisor.
 
 use super::context::{Context, note};
+use super::exports;
 use super::filling::Setback;
+use super::options::Task;
 use super::running::Mounted;
 use crate::copy::Replication;
 use crate::failure::{Exit, Failure};
@@ -96,15 +98,20 @@ impl Engine {
     /// Runs the task, if there is one. Otherwise a start that would take the lease from a running copy, or wait for it
     /// without end, checks here whether it needs an approval.
     pub(super) async fn begin(&self, waits: bool) -> Result<(), Failure> {
-        self.blocking(move |context, follower| match context.options.task {
+        let work = self.blocking(move |context, follower| match context.options.task {
             Some(task) => context.run_task(follower, task),
             None if waits && context.options.restore.is_none() => Ok(()),
             None => {
                 context.begin_start();
                 recovery::check(context, follower, context.request())
             }
-        })
-        .await
+        });
+        match (self.context.options.task, &self.context.packs) {
+            (Some(Task::Export(_)), Some(_)) => {
+                exports::announced(&self.context.session, work).await
+            }
+            _ => work.await,
+        }
     }
 
     async fn blocking<T: Send + 'static>(

@@ -11,6 +11,7 @@ mod conversion;
 mod disk;
 mod downloads;
 mod engine;
+mod exports;
 mod filling;
 mod lag;
 mod layout;

@@ -18,7 +18,7 @@ use synod_mount::CommitOn;
 use synod_mount::{FsyncFolders, Mount, Served};
 use synod_volume::recovery::Claimed;
 use synod_volume::upkeep::{self, Audit, Scrub};
-use synod_volume::{Access, Bucket, Error, Volume, VolumeId};
+use synod_volume::{Access, Bucket, Error, HOLD_S, Volume, VolumeId};
 
 const TICK: Duration = Duration::from_secs(1);
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
@@ -167,12 +167,26 @@ fn tick(context: &Context, served: &Served) -> Result<(), Error> {
 }
 
 fn checkpoint(context: &Context, served: &Served) -> Result<(), Error> {
+    let mut rival_until_s = 0;
     while !context.session.has_stopped() {
         served.wait(TICK, |it| it.wants_checkpoint() || it.wants_publication());
         upkeep::publish_root(served, &context.ports)?;
+        let now_s = context.ports.keys.now_s();
         if served.with(Volume::take_rival) {
-            context.announce(wording::rival());
+            rival_until_s = now_s + HOLD_S;
         }
+        let conditions = [
+            (now_s < rival_until_s).then(|| wording::rival(rival_until_s)),
+            served
+                .with(|it| it.waits_for_backups())
+                .then(wording::waits_for_backups),
+        ];
+        let conditions = Vec::from_iter(conditions.into_iter().flatten());
+        conditions
+            .iter()
+            .cloned()
+            .for_each(|it| context.announce(it));
+        context.session.status.set_conditions(conditions);
         if served.with(|it| it.wants_checkpoint()) {
             upkeep::checkpoint(served, &context.ports)?;
         }

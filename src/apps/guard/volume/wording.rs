@@ -150,9 +150,18 @@ pub(super) fn notice(notice: Notice) -> String {
     }
 }
 
-pub(super) fn rival() -> String {
+pub(super) fn rival(until_s: u64) -> String {
     format!(
-        "warning: the bucket has a checkpoint with writes that this volume lacks. For {HOLD_DAYS} days, --restore bucket \
-         offers it"
+        "warning: the bucket has a checkpoint with writes that this volume lacks. Until {}, a restore from the bucket \
+         offers it",
+        synod_attest::date::utc(until_s)
+    )
+}
+
+pub(super) fn waits_for_backups() -> String {
+    format!(
+        "warning: the cluster cannot list its backups, so garbage stays in the bucket for {} days. Ask the cluster's \
+         owner to repair the backups",
+        synod_volume::BACKUP_WAIT_S / 86_400
     )
 }

@@ -19,6 +19,9 @@ const SEEK_HOLE: i32 = 4;
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Handle(pub u64);
 
+/// PostgreSQL's files are at most this many folders below its data directory.
+const DEPTH_MAX: usize = 4;
+
 impl Handle {
     fn flags(self) -> OFlags {
         OFlags::from_bits_retain(self.0 as u32)
@@ -82,6 +85,9 @@ impl State {
         new: New,
         flags: i32,
     ) -> Outcome<(FileAttr, Opened)> {
+        if let Some(name) = name {
+            self.reserves.note(self.volume.tree(), parent, name);
+        }
         let spare_bytes = self.spare_bytes(name.map(|it| (parent, &it[..])), 0);
         let (ino, submitted) = self.change_later(&[], spare_bytes, |it| match name {
             Some(name) => it.create(parent, name, new),
@@ -102,8 +108,21 @@ impl State {
     fn spare_bytes(&self, name: Option<(Ino, &[u8])>, size: u64) -> u64 {
         match name {
             Some((parent, name)) if sqlite::is_small_companion(self, parent, name, size) => 0,
-            _ => SPARE_BYTES,
+            _ if self.may_use_reserves(name, size) => SPARE_BYTES,
+            _ => SPARE_BYTES + self.reserves.bytes(),
         }
+    }
+
+    fn may_use_reserves(&self, name: Option<(Ino, &[u8])>, size: u64) -> bool {
+        if self.reserves.bytes() == 0 {
+            return true;
+        }
+        name.is_some_and(|(parent, name)| {
+            let folders =
+                std::iter::successors(Some(parent), |it| Some(self.nodes.get(it)?.parent));
+            self.reserves
+                .are_open_to(self, folders.take(DEPTH_MAX), name, size)
+        })
     }
 
     fn new_handle(&mut self, flags: i32) -> Handle {
@@ -246,7 +265,8 @@ impl State {
         how: Allocation,
         caller: Process,
     ) -> Outcome<()> {
-        let ((), submitted) = self.change_later(&[ino], SPARE_BYTES, |it| {
+        let spare_bytes = self.spare_bytes(self.name(ino), offset.saturating_add(len));
+        let ((), submitted) = self.change_later(&[ino], spare_bytes, |it| {
             if !caller.is_root() {
                 it.drop_set_id(ino, &caller)?;
             }

@@ -7,6 +7,7 @@ mod disks;
 mod failover;
 mod files;
 mod host;
+mod housekeeping;
 mod lab;
 mod oracle;
 mod platform;

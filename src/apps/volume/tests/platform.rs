@@ -89,7 +89,7 @@ impl Nodes {
 
     pub(crate) fn restore(&mut self, from: Backup) {
         let mut history = self.disks.view.history;
-        history.recovery_term += 1;
+        history.recovery_term = history.cold_starts + 1;
         self.disks.set_history(history);
         self.cold_start(from);
     }

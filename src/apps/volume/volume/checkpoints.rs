@@ -23,6 +23,9 @@ const FRUITLESS_MAX: u32 = 8;
 /// While the bucket refuses deletes, further garbage is forgotten. A later listing finds it again.
 const DELETABLE_MAX: usize = 1 << 16;
 
+/// A backup that is being stored, or a slow listing, delays garbage for fewer checkpoints.
+const BACKUP_WAITS_USUAL: u32 = 3;
+
 /// What the newest checkpoint's root needs before the next checkpoint may begin.
 pub(crate) struct Publication {
     pub checkpoint: u64,
@@ -61,6 +64,8 @@ pub(super) struct Checkpoints {
     was_slow: bool,
     orphans_in_ticks: u64,
     waiting_bytes: u64,
+    /// How many checkpoints in a row have kept garbage for lack of a list of the backups.
+    backup_waits: u32,
     damaged: BTreeSet<PackId>,
     lost: BTreeSet<PackId>,
     /// Objects that a committed manifest has given up.
@@ -207,6 +212,11 @@ impl Volume {
         }
     }
 
+    /// Whether garbage stays in the bucket because the cluster keeps failing to list its backups.
+    pub fn waits_for_backups(&self) -> bool {
+        self.checkpoints.backup_waits >= BACKUP_WAITS_USUAL
+    }
+
     /// Returns once that a checkpoint has found a root with writes that this volume lacks.
     pub fn take_rival(&mut self) -> bool {
         std::mem::take(&mut self.checkpoints.has_rival)
@@ -311,6 +321,10 @@ impl Volume {
             state.deletable.truncate(DELETABLE_MAX);
         }
         state.is_unpublished = true;
+        state.backup_waits = match checkpoint.garbage.waits_for_backups {
+            true => state.backup_waits.saturating_add(1),
+            false => 0,
+        };
         state.has_rival |= checkpoint.has_rival;
         self.image = checkpoint.image;
         state.snapshot_bytes = cleaning::snapshot_bytes(&self.image.manifest);
