@@ -14,9 +14,8 @@ import sys
 from collections import defaultdict
 
 import clusters
-from clusters import Cluster, say
-
 import kv
+from clusters import Cluster, say
 
 LOAD = os.environ.get("COUNTER_LOAD", str(clusters.ROOT / "target/benches/release/counter_load"))
 # The number of connections that a node accepts grows with this.

@@ -20,7 +20,6 @@ from harness import seaweedfs
 from harness.guarded import Machines
 from harness.postgres import FIRST_PORT, Database, sql
 from harness.tools import run, running, until
-
 from volume import CLIENTS, MIB, SECONDS, WARM_UP_SECONDS, load, main, pgbench_template, synchronous_pair
 
 BUCKET_ONE_WAY_MS = 15

@@ -21,11 +21,10 @@ from pathlib import Path
 
 import clusters
 import history
+import kv
 import providers
 from clusters import Cluster, say
 from history import FOUNDERS, NEWCOMER
-
-import kv
 
 DATA_BYTES = 2 << 30
 RESTART_BYTES = 1_000_000_000

@@ -14,7 +14,6 @@ from pathlib import Path
 import clusters
 from clusters import Cluster, request, say
 from harness.kv_client import allow_many_files, b64, next_result, puts, send
-
 from kv import Systems
 
 SYSTEMS: Systems = {"Synod": clusters.synod, "etcd": clusters.etcd}

@@ -11,13 +11,12 @@ from urllib.parse import urlsplit
 import deployed
 import gateway
 import network
+from agent import Agent
 from harness.tools import OWNER, ROOT, SYNOD, run
 from images import Images
 from machine import AGENT, Machine, Project, eventually
 from probes import increment, request
 from rehearsal import Site
-
-from agent import Agent
 
 
 @contextlib.contextmanager

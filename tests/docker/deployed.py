@@ -4,14 +4,13 @@ import json
 from unittest.mock import patch
 
 import guest
+from agent import Agent
 from harness import tools
 from harness.tools import SYNOD, run
 from images import Images
 from machine import AGENT, Machine, Project, eventually, report
 from probes import serves, status, stays_out
 from rehearsal import Site
-
-from agent import Agent
 
 APP = "07" * 20
 CONTAINER = "dstack-synod-1"

@@ -15,15 +15,14 @@ from unittest.mock import patch
 
 import gateway
 import journeys
+from agent import phala_world
+from cli import Fault
 from guest import Cvm
 from harness import seaweedfs
 from harness.application import NOTES, ask_notes
 from harness.tools import OWNER_KEY, ROOT, SYNOD, Json, Refused, request, run, running, toml, until
 from programs import FOUNDRY, sha256
 from rehearsal import Site
-
-from agent import phala_world
-from cli import Fault
 
 # No provider's CLI and no Docker Compose may read anything into it.
 GREETING = 'a$b #c "d"'

@@ -10,9 +10,8 @@ from asyncio import StreamReader, StreamWriter
 from collections.abc import Callable
 from pathlib import Path
 
-import network
-
 import chain
+import network
 
 RPC_HOSTS = ["rpc1.test", "rpc2.test", "rpc3.test"]
 RPC_PORT = 8546

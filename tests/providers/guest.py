@@ -8,13 +8,12 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 import network
+from agent import PHALA_SEED, SEED, Agent, phala_world
 from container import Container
 from gateway import Gateway
 from harness.tools import run
 from kms import Kms
 from programs import sha256
-
-from agent import PHALA_SEED, SEED, Agent, phala_world
 
 OS_IMAGE = "dstack-0.6.6"
 # The fields of `Requirements` in dstack-types, which denies all others.

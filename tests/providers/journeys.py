@@ -5,10 +5,9 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 
+from cli import Fault
 from harness.tools import OWNER, Json
 from rehearsal import Site
-
-from cli import Fault
 
 NEW_IMAGE = f"registry.test/synod@sha256:{'b' * 64}"
 RUNS_MAX = 40

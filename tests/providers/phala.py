@@ -5,11 +5,10 @@ import re
 from argparse import Namespace
 from urllib.parse import parse_qsl
 
+from cli import Call, Cli, Exit, Fault, parse
 from guest import Fleet, Host
 from harness.tools import Json
 from phala_cloud import Cloud, Refusal, node_name
-
-from cli import Call, Cli, Exit, Fault, parse
 
 API_KEY = "phak_rehearsal"
 DEPLOY = (

@@ -4,14 +4,13 @@ import json
 from dataclasses import replace
 from unittest.mock import patch
 
+from cli import Fault
 from guest import OS_IMAGE, Config, Cvm
 from harness.tools import Json
 from journeys import NEW_IMAGE, journey
 from phala_cloud import DEFAULTS, INIT_SCRIPTS
 from programs import sha256
 from rehearsal import Site
-
-from cli import Fault
 
 HARMFUL: list[Json] = [
     {"pre_launch_script": DEFAULTS["pre_launch_script"]},

@@ -5,11 +5,10 @@ import shutil
 import threading
 from unittest.mock import patch
 
+from cli import Exit
 from journeys import NEW_IMAGE
 from programs import sha256
 from rehearsal import Site
-
-from cli import Exit
 
 # The generator of secp256k1, as the key of another KMS.
 OTHER_KEY = "0279be667ef9dcbbac55a06295ce870b07029bfcdb2dce28d959f2815b16f81798"

@@ -7,21 +7,20 @@ from collections import Counter
 from collections.abc import Callable
 from pathlib import Path
 
+import agent
 import gateway
 import kms
 import network
 import vmm
+from chain import Chain
+from cli import Cli
+from client import Client
 from guest import OS_IMAGE, Fleet
 from harness.clusters import ROLLBACK_TOLERANCE
 from harness.tools import OWNER_KEY, SYNOD, Json, run, toml
 from phala import API_KEY, Phala
 from phala_cloud import Cloud
 from programs import FOUNDRY
-
-import agent
-from chain import Chain
-from cli import Cli
-from client import Client
 
 LOCAL_CHAIN = 31337
 TIMEOUT_S = 300

@@ -10,11 +10,10 @@ from pathlib import Path
 from typing import ClassVar
 
 import kms
+from cli import Call, Cli, Exit, Fault, parse
 from guest import Config, Cvm, Host
 from harness.tools import Json, request
 from programs import sha256
-
-from cli import Call, Cli, Exit, Fault, parse
 
 SIZES = "--vcpu= --memory= --disk="
 COMMANDS = {
