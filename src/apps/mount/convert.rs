@@ -1,6 +1,6 @@
 //! Conversions between the volume's types and those of the operating system.
 
-use fuser::{Errno, FileAttr, FileType, INodeNo, RenameFlags, TimeOrNow};
+use fuser::{Errno, FileAttr, FileType, INodeNo, Mode, Owner, RenameFlags, TimeOrNow};
 use rustix::fs::{FallocateFlags, XattrFlags};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use synod_volume::files::{self, Allocation, Condition, Rename};
@@ -10,6 +10,22 @@ const SECOND_NS: i128 = 1_000_000_000;
 
 pub(super) fn permissions(mode: u32) -> u16 {
     (mode & 0o7777) as u16
+}
+
+pub(super) fn new(
+    kind: Kind,
+    mode: Mode,
+    umask: Mode,
+    Owner { uid, gid, .. }: Owner,
+) -> files::New {
+    let (mode, umask) = (mode.bits(), umask.bits());
+    files::New {
+        kind,
+        mode,
+        umask,
+        uid,
+        gid,
+    }
 }
 
 pub(super) fn now() -> Time {
@@ -55,6 +71,17 @@ pub(super) fn kind(mode: u32) -> Option<Kind> {
         FileType::Fifo => Some(Kind::Pipe),
         _ => None,
     }
+}
+
+pub(super) fn kind_of_type(kind: FileType) -> Option<Kind> {
+    let kinds = [
+        Kind::File,
+        Kind::Directory,
+        Kind::Symlink,
+        Kind::Socket,
+        Kind::Pipe,
+    ];
+    kinds.into_iter().find(|it| file_type(*it) == kind)
 }
 
 pub(super) fn file_type(kind: Kind) -> FileType {

@@ -1,8 +1,7 @@
 //! Translates the kernel's requests. The kernel itself keeps locks, pipes and sockets, and checks permissions.
 
 use super::caller::Process;
-use super::convert;
-use super::convert::permissions;
+use super::convert::{self, new};
 use super::fetches::Wanted;
 use super::queue::{Call, Served};
 use super::reads::Reads;
@@ -11,10 +10,10 @@ use super::state::{Handle, SPARE_BYTES, State, Write};
 use super::writes::Writes;
 use bytes::Bytes;
 use fuser::{
-    BsdFileFlags, Errno, FileHandle, FopenFlags, INodeNo, InitFlags, KernelConfig, LockOwner,
-    OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty,
-    ReplyEntry, ReplyLseek, ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr, Request, TimeOrNow,
-    WriteFlags,
+    Errno, FallocateFlags, FileHandle, FileType, FopenFlags, INodeNo, InitFlags, KernelConfig,
+    LockOwner, Mode, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData,
+    ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyLseek, ReplyOpen, ReplyStatfs, ReplyWrite,
+    ReplyXattr, Request, SecurityContext, SetAttr, Whence, WriteFlags, XattrFlags,
 };
 use rustix::fs::OFlags;
 use std::ffi::OsStr;
@@ -22,8 +21,7 @@ use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::SystemTime;
-use synod_volume::files::{self, NAME_BYTES_MAX, New, Update};
+use synod_volume::files::{self, NAME_BYTES_MAX, Update};
 use synod_volume::{Ino, Kind, WRITE_BYTES_MAX};
 
 /// The unit of `statfs`.
@@ -57,19 +55,10 @@ fn bytes(name: &OsStr) -> Bytes {
     Bytes::copy_from_slice(name.as_bytes())
 }
 
-fn new(kind: Kind, mode: u32, umask: u32, Owner { uid, gid }: Owner) -> New {
-    let (mode, umask) = (permissions(mode), permissions(umask));
-    New {
-        kind,
-        mode,
-        umask,
-        uid,
-        gid,
-    }
-}
-
 impl fuser::Filesystem for Filesystem {
     fn init(&mut self, _: &Request, config: &mut KernelConfig) -> io::Result<()> {
+        // The parts of one large direct write would arrive in any order.
+        config.remove_capabilities(InitFlags::FUSE_ASYNC_DIO);
         let is_accepted = config.set_max_write(WRITE_BYTES_MAX).is_ok()
             && config.set_max_background(BACKGROUND_MAX).is_ok()
             && config
@@ -100,28 +89,18 @@ impl fuser::Filesystem for Filesystem {
         &self,
         request: &Request,
         ino: INodeNo,
-        mode: Option<u32>,
-        uid: Option<u32>,
-        gid: Option<u32>,
-        size: Option<u64>,
-        accessed: Option<TimeOrNow>,
-        modified: Option<TimeOrNow>,
-        _: Option<SystemTime>,
+        changes: SetAttr,
         _: Option<FileHandle>,
-        _: Option<SystemTime>,
-        _: Option<SystemTime>,
-        _: Option<SystemTime>,
-        _: Option<BsdFileFlags>,
         drops_set_id: bool,
         reply: ReplyAttr,
     ) {
         let update = Update {
-            mode: mode.map(permissions),
-            uid,
-            gid,
-            size,
-            accessed: accessed.map(convert::time),
-            modified: modified.map(convert::time),
+            mode: changes.mode.map(|it| it.bits()),
+            uid: changes.uid,
+            gid: changes.gid,
+            size: changes.size,
+            accessed: changes.atime.map(convert::time),
+            modified: changes.mtime.map(convert::time),
         };
         // `chown(-1, -1)` arrives as an empty request.
         let caller = (drops_set_id || update == Update::default()).then(|| Process::of(request));
@@ -141,13 +120,15 @@ impl fuser::Filesystem for Filesystem {
         request: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        umask: u32,
+        kind: FileType,
+        mode: Mode,
+        umask: Mode,
         _: u32,
         owner: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
-        let Some(kind) = convert::kind(mode) else {
+        let Some(kind) = convert::kind_of_type(kind) else {
             return reply.error(Errno::EPERM);
         };
         let new = new(kind, mode, umask, owner);
@@ -160,9 +141,10 @@ impl fuser::Filesystem for Filesystem {
         request: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        umask: u32,
+        mode: Mode,
+        umask: Mode,
         owner: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
         let new = new(Kind::Directory, mode, umask, owner);
@@ -177,9 +159,15 @@ impl fuser::Filesystem for Filesystem {
         name: &OsStr,
         target: &Path,
         owner: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
-        let new = new(Kind::Symlink, 0o777, 0, owner);
+        let new = new(
+            Kind::Symlink,
+            Mode::from_bits_retain(0o777),
+            Mode::empty(),
+            owner,
+        );
         self.call(request)
             .make(reply, parent, bytes(name), new, bytes(target.as_os_str()));
     }
@@ -249,31 +237,34 @@ impl fuser::Filesystem for Filesystem {
         request: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        umask: u32,
-        flags: i32,
+        mode: Mode,
+        umask: Mode,
+        flags: OpenFlags,
         _: bool,
         owner: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyCreate,
     ) {
         let new = new(Kind::File, mode, umask, owner);
         self.call(request)
-            .created(reply, parent, Some(bytes(name)), new, flags);
+            .created(reply, parent, Some(bytes(name)), new, flags.0);
     }
 
     fn tmpfile(
         &self,
         request: &Request,
         parent: INodeNo,
-        mode: u32,
-        umask: u32,
-        flags: i32,
+        mode: Mode,
+        umask: Mode,
+        flags: OpenFlags,
         _: bool,
         owner: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyCreate,
     ) {
         let new = new(Kind::File, mode, umask, owner);
-        self.call(request).created(reply, parent, None, new, flags);
+        self.call(request)
+            .created(reply, parent, None, new, flags.0);
     }
 
     fn read(
@@ -288,7 +279,7 @@ impl fuser::Filesystem for Filesystem {
         reply: ReplyData,
     ) {
         let wanted = Wanted {
-            request: request.unique().0,
+            request: request.request_id().0,
             caller: Process::of(request),
             ino: Ino(ino.0),
             offset,
@@ -421,12 +412,13 @@ impl fuser::Filesystem for Filesystem {
         ino: INodeNo,
         name: &OsStr,
         value: &[u8],
-        flags: i32,
+        flags: XattrFlags,
         _: u32,
+        _: bool,
         reply: ReplyEmpty,
     ) {
         let (ino, name, value) = (Ino(ino.0), bytes(name), value.to_vec());
-        let (condition, caller) = (convert::condition(flags), Process::of(request));
+        let (condition, caller) = (convert::condition(flags.bits()), Process::of(request));
         self.call(request).done(reply, move |it| {
             it.change(&[], |it| {
                 it.set_attribute(ino, (&name, &value), condition, &caller)
@@ -473,12 +465,17 @@ impl fuser::Filesystem for Filesystem {
         _: FileHandle,
         offset: u64,
         len: u64,
-        mode: i32,
+        mode: FallocateFlags,
         reply: ReplyEmpty,
     ) {
         let (ino, caller) = (Ino(ino.0), Process::of(request));
         self.call(request).done(reply, move |it| {
-            it.allocate(ino, (offset, len), convert::allocation(mode)?, caller)
+            it.allocate(
+                ino,
+                (offset, len),
+                convert::allocation(mode.bits())?,
+                caller,
+            )
         });
     }
 
@@ -487,13 +484,13 @@ impl fuser::Filesystem for Filesystem {
         request: &Request,
         ino: INodeNo,
         _: FileHandle,
-        offset: i64,
-        whence: i32,
+        offset: u64,
+        whence: Whence,
         reply: ReplyLseek,
     ) {
         self.call(request).run(
             move |it| it.seek(Ino(ino.0), offset, whence),
-            answer!(reply, found => reply.offset(u64::cast_signed(found))),
+            answer!(reply, found => reply.offset(found)),
         );
     }
 }

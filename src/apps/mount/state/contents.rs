@@ -6,14 +6,12 @@ use crate::commit_on::CommitOn;
 use crate::convert::now;
 use crate::sqlite;
 use bytes::Bytes;
-use fuser::{FileAttr, FopenFlags, Notifier};
+use fuser::{FileAttr, FopenFlags, Notifier, Whence};
 use rustix::fs::OFlags;
 use synod_volume::files::{self, Allocation, New, Update};
 use synod_volume::{Ino, Inode, Read};
 
 const MAPPED: &str = "the program writes to a file through a shared mapping. Such writes are durable only after msync or fsync";
-const SEEK_DATA: i32 = 3;
-const SEEK_HOLE: i32 = 4;
 
 /// An open file: a serial number in the upper half, and the flags of the open in the lower.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -276,15 +274,14 @@ impl State {
         Ok(())
     }
 
-    pub(crate) fn seek(&mut self, ino: Ino, offset: i64, whence: i32) -> Outcome<u64> {
+    pub(crate) fn seek(&mut self, ino: Ino, offset: u64, whence: Whence) -> Outcome<u64> {
         self.observe(ino);
         let size = self.inode(ino)?.size;
-        let offset = u64::try_from(offset).ok().filter(|it| *it < size);
+        let offset = Some(offset).filter(|it| *it < size);
         let (tree, offset) = (self.volume.tree(), offset.ok_or(files::Errno::PastEnd)?);
         Ok(match whence {
-            SEEK_DATA => files::seek_data(tree, ino, offset),
-            SEEK_HOLE => files::seek_hole(tree, ino, offset),
-            _ => Err(files::Errno::Invalid),
+            Whence::Data => files::seek_data(tree, ino, offset),
+            Whence::Hole => files::seek_hole(tree, ino, offset),
         }?)
     }
 
