@@ -97,6 +97,8 @@ pub(crate) struct Journal {
     file: File,
     path: PathBuf,
     len: u64,
+    /// How many bytes are known to survive a power failure.
+    synced_len: u64,
     broken: bool,
 }
 
@@ -152,6 +154,7 @@ impl Journal {
                 file,
                 path: path.to_owned(),
                 len: HEAD_LEN as u64,
+                synced_len: HEAD_LEN as u64,
                 broken: false,
             };
             return Ok((
@@ -173,6 +176,7 @@ impl Journal {
                 file,
                 path: path.to_owned(),
                 len,
+                synced_len: 0,
                 broken: false,
             },
             opened,
@@ -212,7 +216,30 @@ impl Journal {
             return Err(failed(source));
         }
         self.len += bytes.len() as u64;
+        if !record.raw.is_empty() {
+            self.synced_len = self.len;
+        }
         Ok(())
+    }
+
+    /// Syncs the empty blocks too. After a failed write or sync, it fails until a restart.
+    pub(crate) fn sync(&mut self) -> io::Result<()> {
+        if self.broken {
+            return Err(io::Error::other(
+                "an earlier write failed; restart the chain",
+            ));
+        }
+        if self.synced_len < self.len {
+            self.file.sync_data().inspect_err(|_| self.broken = true)?;
+            self.synced_len = self.len;
+        }
+        Ok(())
+    }
+
+    /// Discards what has not been synced, as a power failure can.
+    #[cfg(test)]
+    pub(crate) fn lose_power(self) {
+        self.file.set_len(self.synced_len).unwrap();
     }
 }
 

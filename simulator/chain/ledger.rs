@@ -315,6 +315,16 @@ impl Ledger {
         Ok(())
     }
 
+    /// Makes every block durable. Otherwise only a transaction syncs the journal.
+    pub(crate) fn sync(&mut self) -> std::io::Result<()> {
+        self.journal.as_mut().map_or(Ok(()), Journal::sync)
+    }
+
+    #[cfg(test)]
+    pub(crate) fn lose_power(self) {
+        self.journal.unwrap().lose_power();
+    }
+
     /// Closes the journal and releases its lock.
     pub(crate) fn close(&mut self) {
         self.journal = None;

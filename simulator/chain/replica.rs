@@ -192,8 +192,8 @@ impl Replica {
             Work::Join(member) => self.admit(member, &mut committed).await?,
             Work::Rpc(body) => {
                 let answer = move |store: &mut Store| {
-                    let ledger = store.primary_ledger().ok_or_else(no_majority)?;
-                    let response = rpc::answer(ledger, ledger::now(), body.as_bytes());
+                    let response =
+                        store.extend(|it| rpc::answer(it, ledger::now(), body.as_bytes()))?;
                     Ok(response.map(|it| it.to_string()).unwrap_or_default())
                 };
                 Outcome::Rpc(self.with_store(answer).await?)

@@ -46,6 +46,8 @@ impl Store {
             }
         };
         let ledger = Ledger::open(crate::DEV_CHAIN_ID, Some(&dir.join(JOURNAL)), now);
+        let mut ledger = ledger.map_err(io::Error::other)?;
+        ledger.sync()?;
         Ok(Self {
             dir: dir.to_owned(),
             me: Member {
@@ -54,7 +56,7 @@ impl Store {
                 address,
             },
             saved,
-            ledger: ledger.map_err(io::Error::other)?,
+            ledger,
             is_primary: false,
         })
     }
@@ -98,9 +100,15 @@ impl Store {
         self.is_primary = false;
     }
 
-    /// The chain, if this replica may extend it.
-    pub(super) fn primary_ledger(&mut self) -> Option<&mut Ledger> {
-        self.is_primary.then_some(&mut self.ledger)
+    /// Runs `work`, which may add blocks. Fails unless this replica is the primary.
+    pub(super) fn extend<T>(&mut self, work: impl FnOnce(&mut Ledger) -> T) -> io::Result<T> {
+        if !self.is_primary {
+            return Err(super::no_majority());
+        }
+        let result = work(&mut self.ledger);
+        // A primary that cannot write must let another replica take over.
+        self.ledger.sync().inspect_err(|_| self.resign())?;
+        Ok(result)
     }
 
     /// Sets or removes the member with this node number. Does nothing unless this replica is the primary.
@@ -147,6 +155,8 @@ impl Store {
         } else {
             return Ok(());
         }
+        // The reply counts in a majority, and the saved ballot claims that this copy has the primary's blocks.
+        self.ledger.sync()?;
         self.save(|saved| {
             saved.accepted = append.ballot;
             if !is_same_primary || append.members.version > saved.members.version {
@@ -165,7 +175,7 @@ impl Store {
         for record in &append.records {
             ledger.replay(record).map_err(io::Error::other)?;
         }
-        File::open(&temporary)?.sync_all()?;
+        ledger.sync()?;
         std::fs::rename(&temporary, self.dir.join(JOURNAL))?;
         self.ledger = ledger;
         File::open(&self.dir)?.sync_all()
@@ -222,7 +232,7 @@ mod tests {
     }
 
     fn mine(store: &mut Store, time: u64) {
-        store.primary_ledger().unwrap().refresh(time).unwrap();
+        store.extend(|it| it.refresh(time)).unwrap().unwrap();
     }
 
     fn copy(from: &Store, to: &mut Store) {
@@ -245,7 +255,7 @@ mod tests {
 
         mine(&mut new, 1_009);
         copy(&new, &mut old);
-        assert!(old.primary_ledger().is_none());
+        assert!(old.extend(|_| ()).is_err());
         drop(old);
         let reopened = open(&dirs[0]).state();
         assert_eq!(reopened.head, new.state().head);
@@ -268,6 +278,19 @@ mod tests {
 
         backup.promise(Ballot { round: 2, id: 0 }, older).unwrap();
         assert_eq!(backup.state().promised, ballot);
+    }
+
+    #[test]
+    fn an_empty_block_survives_a_power_failure_of_the_primary_and_of_a_backup() {
+        let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let [mut primary, mut backup] = dirs.each_ref().map(open);
+        elect(&mut primary, 1);
+        mine(&mut primary, 1_001);
+        copy(&primary, &mut backup);
+        primary.ledger.lose_power();
+        backup.ledger.lose_power();
+        let heads = dirs.each_ref().map(|dir| open(dir).state().head.number);
+        assert_eq!(heads, [1, 1]);
     }
 
     #[test]
