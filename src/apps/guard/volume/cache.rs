@@ -109,19 +109,40 @@ impl Contents {
         }
     }
 
-    fn read_from_memory(&self, id: PackId, range: &Range<u64>) -> Option<Bytes> {
-        self.in_memory.iter().find_map(|(pack, offset, bytes)| {
-            let start = range.start.checked_sub(*offset)? as usize;
-            let end = (range.end - offset) as usize;
-            (*pack == id && end <= bytes.len()).then(|| bytes.slice(start..end))
-        })
+    /// The parts of a range that are in memory, each with its offset in the pack.
+    fn pieces(&self, id: PackId, range: &Range<u64>) -> Vec<(u64, Bytes)> {
+        let own = self.in_memory.iter().filter(|it| it.0 == id);
+        own.filter_map(|(_, offset, bytes)| slice(*offset, bytes, range))
+            .collect()
     }
 
     fn drop_from_memory(&mut self, id: PackId, range: &Range<u64>) {
-        self.in_memory.retain(|(pack, offset, bytes)| {
-            *pack != id || range.end <= *offset || offset + bytes.len() as u64 <= range.start
-        });
+        for (pack, offset, bytes) in std::mem::take(&mut self.in_memory) {
+            let kept = match pack == id {
+                true => [0..range.start, range.end..u64::MAX].map(|it| slice(offset, &bytes, &it)),
+                false => [Some((offset, bytes)), None],
+            };
+            self.in_memory.extend(
+                kept.into_iter()
+                    .flatten()
+                    .map(|(offset, bytes)| (pack, offset, bytes)),
+            );
+        }
     }
+}
+
+/// The part of the bytes at this offset that lies in `range`, with its own offset.
+fn slice(offset: u64, bytes: &Bytes, range: &Range<u64>) -> Option<(u64, Bytes)> {
+    let (start, end) = (
+        range.start.max(offset),
+        range.end.min(offset + bytes.len() as u64),
+    );
+    (start < end).then(|| {
+        (
+            start,
+            bytes.slice((start - offset) as usize..(end - offset) as usize),
+        )
+    })
 }
 
 impl Cache {
@@ -203,16 +224,28 @@ impl Cache {
         on_disk.iter().cloned().chain(in_memory).collect()
     }
 
+    /// A chunk can span several downloads, some of which may be in memory and some on the disk.
     pub(super) fn read(&self, id: PackId, range: Range<u64>) -> Option<Bytes> {
+        let mut pieces = self.contents().pieces(id, &range);
+        pieces.sort_by_key(|(offset, _)| *offset);
+        let mut bytes = Vec::with_capacity((range.end - range.start) as usize);
+        for (offset, piece) in pieces.into_iter().chain([(range.end, Bytes::new())]) {
+            let at = range.start + bytes.len() as u64;
+            if at < offset {
+                bytes.resize((offset - range.start) as usize, 0);
+                self.read_file(id, at, &mut bytes[(at - range.start) as usize..])?;
+            }
+            bytes.extend_from_slice(&piece);
+        }
+        Some(bytes.into())
+    }
+
+    fn read_file(&self, id: PackId, offset: u64, bytes: &mut [u8]) -> Option<()> {
         {
             let contents = &mut *self.contents();
-            if let Some(bytes) = contents.read_from_memory(id, &range) {
-                return Some(bytes);
-            }
             contents.clock += 1;
             contents.files.get_mut(&id)?.last_used = contents.clock;
         }
-        let mut bytes = vec![0; (range.end - range.start) as usize];
         let file = match File::open(self.path(id)) {
             Err(why) if why.kind() == ErrorKind::NotFound => {
                 self.remove(id);
@@ -220,8 +253,7 @@ impl Cache {
             }
             opened => opened.ok()?,
         };
-        file.read_exact_at(&mut bytes, range.start).ok()?;
-        Some(bytes.into())
+        file.read_exact_at(bytes, offset).ok()
     }
 
     pub(super) fn write(&self, id: PackId, offset: u64, bytes: &[u8]) {
@@ -333,6 +365,8 @@ mod tests {
         cache.write(id(1), 100, &[8, 8]);
         assert_eq!(cache.read(id(1), 100..102).unwrap()[..], [8, 8]);
         assert_eq!(cache.limit_bytes(), 1 << 30);
+        let from_both = cache.read(id(1), 101..103);
+        assert_eq!(from_both.unwrap()[..], [8, 7]);
     }
 
     #[test]
