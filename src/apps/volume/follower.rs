@@ -403,8 +403,11 @@ impl Follower {
         let entry = claimed.counter.as_ref().filter(|it| it.is_authentic);
         let entry = entry.ok_or(Error::Changed)?;
         let note = Note {
-            // So a further attempt finds the packs of this one, and collects them.
-            volume: *entry.digest.first_chunk().expect("8 of 32 bytes"),
+            // So a further attempt finds the packs of this one, and collects them. All empty volumes have one digest.
+            volume: match entry.digest == [0; 32] {
+                true => random(&*self.ports.keys),
+                false => *entry.digest.first_chunk().expect("8 of 32 bytes"),
+            },
             run: random(&*self.ports.keys),
             needs_anchor: self.rules.needs_anchor(),
             ..Note::default()
