@@ -122,7 +122,7 @@ impl fmt::Display for Alarm {
             AlarmKind::CounterFull => {
                 f.write_str("has an increment that would overflow the counter; it was not applied")
             }
-            kind => write!(f, "is a no-op: {kind:?}"),
+            kind => write!(f, "is a no-op: {}", kind.name()),
         }
     }
 }
