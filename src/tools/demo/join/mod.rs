@@ -59,6 +59,7 @@ impl Supervisor {
     fn new(mut plan: Plan) -> anyhow::Result<Self> {
         let may_ask =
             plan.devnet.is_none() && plan.choice.is_none() && std::io::stdin().is_terminal();
+        let leaves = matches!(plan.choice, Some(Choice::None));
         let class = match plan.choice.take() {
             None => None,
             Some(Choice::None) => lan::forget(plan.node).map(|()| None)?,
@@ -66,7 +67,7 @@ impl Supervisor {
             Some(Choice::Code(code)) => Some(Class::Existing(Arc::new(code))),
         };
         anyhow::ensure!(
-            may_ask || class.is_some() || !plan.names_network,
+            may_ask || leaves || class.is_some() || !plan.names_network,
             "--host, --interface or --peers names a network, but the node has no class code. Pass --class new on one \
              machine, and --class with the code that it prints on the others."
         );
@@ -76,7 +77,7 @@ impl Supervisor {
             beacons: None,
             may_ask,
         };
-        if supervisor.plan.names_network {
+        if supervisor.plan.names_network && !leaves {
             supervisor.beacons()?;
         } else if may_ask {
             // A machine without a network runs the local cluster all the same, and `join` reports the error.
