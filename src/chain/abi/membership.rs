@@ -146,7 +146,7 @@ alloy::sol! {
         error NotAdopted(uint256 tokenId, address wallet, address instanceId, uint64 adoptionNumber);
         error NotEntitled(uint256 tokenId, address sender);
         error NotExpired(uint256 tokenId, uint64 expiresAt);
-        error NotLeading(uint256 expected, uint256 found);
+        error NotInOffice(uint256 expected, uint256 found);
         error NotLeader(uint256 leader, address expected, address found);
         error NotNodeWallet(uint256 tokenId, address expected, address found);
         error NotOneToken(address sender, uint256 found);
