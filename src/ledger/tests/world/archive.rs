@@ -159,7 +159,7 @@ fn an_outbox_from_an_old_disk_waits_for_the_archive_and_learns_the_real_outcome(
 fn both_sides_that_skip_a_record_never_call_its_trade_void() {
     let mut world = World::new(3, 1);
     world.raise(0);
-    world.step();
+    world.advance(100);
     world.node(ONE).log_paused = true;
     world.node(TWO).log_paused = true;
     world.ask(ONE, sale(None));
