@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// How long the bucket keeps what a recovery may have left behind.
 pub const HOLD_S: u64 = 30 * 86_400;
-/// How long garbage waits for a list of the cluster's backups. The bucket has a newer root by then, so a deletion can
-/// cost a backup its older files, but never the newest ones.
+/// How long the cluster may keep failing to list its backups before garbage goes anyway. The bucket has a newer root by
+/// then, so a deletion can cost a backup its older files, but never the newest ones.
 pub const BACKUP_WAIT_S: u64 = 7 * 86_400;
 
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -17,8 +17,11 @@ pub(crate) struct Catalog {
     /// The cluster's history and the number of the owner's decisions when the checkpoint began.
     pub history: Option<History>,
     pub decisions: u64,
-    /// A moment before this checkpoint's commit.
-    pub began: Moment,
+    /// A position before this checkpoint's commit.
+    pub began: Position,
+    /// Since when every checkpoint has had garbage that lacked a list of the backups, on the catalog's clock. Any time
+    /// in the future means that the last one had none.
+    pub unlisted_since_s: u64,
     /// The manifest's packs in the bucket, by number.
     pub packs: BTreeMap<u64, Lifetime>,
     /// All roots but the checkpoint's own.
@@ -45,7 +48,7 @@ impl Clock {
     }
 }
 
-/// A point in the cluster's log, with the cluster's Unix time.
+/// A point in the cluster's log. The time is part of the stored format, and decides nothing.
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
 pub(crate) struct Moment {
     pub position: Position,
@@ -69,15 +72,20 @@ pub(crate) enum Fate {
     Keep,
     /// A later checkpoint should look again.
     Wait,
-    /// Like `Wait`, because the cluster does not say which backups need it.
-    WaitForBackups,
+    /// The cluster does not say which backups need it. It is overdue once it has been garbage for [`BACKUP_WAIT_S`].
+    Unlisted {
+        is_overdue: bool,
+    },
     Delete,
 }
 
 impl Lifetime {
-    pub(crate) fn since(from: Moment) -> Self {
+    pub(crate) fn since(position: Position) -> Self {
         Self {
-            from,
+            from: Moment {
+                position,
+                time_s: 0,
+            },
             ..Self::default()
         }
     }
@@ -112,15 +120,16 @@ impl Lifetime {
                 ..
             } => (*complete_to >= until.position, &retained[..]),
         };
-        if !is_complete && overdue_s < BACKUP_WAIT_S {
-            return Fate::WaitForBackups;
-        }
         // The cluster never deletes its backups from before a recovery, so they count only for as long as a hold.
         let counts = |it: &&Position| it.term >= recovery_term || overdue_s < HOLD_S;
         let used = self.from.position..=until.position;
-        match retained.iter().filter(counts).any(|it| used.contains(it)) {
-            true => Fate::Keep,
-            false => Fate::Delete,
+        let is_in_backup = retained.iter().filter(counts).any(|it| used.contains(it));
+        match (is_complete, is_in_backup) {
+            (true, true) => Fate::Keep,
+            (true, false) => Fate::Delete,
+            (false, _) => Fate::Unlisted {
+                is_overdue: !is_in_backup && overdue_s >= BACKUP_WAIT_S,
+            },
         }
     }
 }

@@ -3,7 +3,7 @@
 //! An object is deleted only after the manifest that gives it up has been committed. A fenced copy cannot commit, so it
 //! deletes only what the copy that fenced it has given up too.
 
-use crate::catalog::{Catalog, Fate, HOLD_S, Lifetime, Moment};
+use crate::catalog::{BACKUP_WAIT_S, Catalog, Fate, HOLD_S, Lifetime, Moment};
 use crate::cleaning::Live;
 use crate::error::Error;
 use crate::id::{RootId, VolumeId};
@@ -11,6 +11,7 @@ use crate::image::Image;
 use crate::lineage::Ancestry;
 use crate::pack::{Pack, Place, Retired};
 use crate::ports::{Backups, Epoch, Ports, Position};
+use std::cell::Cell;
 use std::collections::BTreeSet;
 
 /// Bounds the manifest if the bucket refuses deletes. Further orphans stay in the bucket until there is room.
@@ -66,10 +67,7 @@ impl Collector {
                 .insert(root.id, Lifetime::since(catalog.began));
         }
         catalog.clock.advance(ports.keys.now_s(), reading.time_s);
-        catalog.began = Moment {
-            position: position.unwrap_or(catalog.began.position),
-            time_s: reading.time_s,
-        };
+        catalog.began = position.unwrap_or(catalog.began);
         let has_new_history = catalog.history.replace(reading.history) != Some(reading.history);
         let has_decision = std::mem::replace(&mut catalog.decisions, decisions) != decisions;
         if has_decision {
@@ -121,12 +119,22 @@ impl Collector {
         let (manifest, catalog) = (&mut image.manifest, &mut image.catalog);
         let elapsed_s = catalog.clock.elapsed_s;
         let recovery_term = catalog.history.map_or(0, |it| it.recovery_term);
-        let fate = |it: &Lifetime| match it.fate(elapsed_s, garbage_s, &self.backups, recovery_term)
-        {
-            Fate::Delete if self.is_exported => Fate::Wait,
-            fate => fate,
+        let unlisted_since_s = catalog.unlisted_since_s.min(elapsed_s);
+        let has_waited = elapsed_s - unlisted_since_s >= BACKUP_WAIT_S;
+        let waits_for_backups = Cell::new(false);
+        let fate = |it: &Lifetime| {
+            let fate = it.fate(elapsed_s, garbage_s, &self.backups, recovery_term);
+            waits_for_backups.set(waits_for_backups.get() || matches!(fate, Fate::Unlisted { .. }));
+            match fate {
+                Fate::Delete if !self.is_exported => Fate::Delete,
+                Fate::Unlisted { is_overdue: true } if has_waited && !self.is_exported => {
+                    Fate::Delete
+                }
+                Fate::Delete | Fate::Unlisted { .. } | Fate::Wait => Fate::Wait,
+                Fate::Keep => Fate::Keep,
+            }
         };
-        let (mut waiting_bytes, mut waits_for_backups) = (0_u64, false);
+        let mut waiting_bytes = 0_u64;
         let packs = manifest.packs.extract_if(.., |number, pack| {
             if pack.retired.is_none() || manifest.snapshots.iter().any(|it| it.needs(pack)) {
                 return false;
@@ -135,8 +143,7 @@ impl Collector {
                 Place::Cluster => Fate::Delete,
                 Place::Bucket => fate(&catalog.packs[number]),
             };
-            waits_for_backups |= fate == Fate::WaitForBackups;
-            if matches!(fate, Fate::Wait | Fate::WaitForBackups) && !pack.is_orphan() {
+            if fate == Fate::Wait && !pack.is_orphan() {
                 let bytes = if pack.epoch == epoch {
                     pack.bytes
                 } else {
@@ -153,9 +160,15 @@ impl Collector {
         let roots = catalog
             .roots
             .extract_if(.., |_, it| fate(it) == Fate::Delete);
+        let roots = roots.map(|(id, _)| id).collect();
+        let waits_for_backups = waits_for_backups.get();
+        catalog.unlisted_since_s = match waits_for_backups {
+            true => unlisted_since_s,
+            false => u64::MAX,
+        };
         Garbage {
             packs,
-            roots: roots.map(|(id, _)| id).collect(),
+            roots,
             waiting_bytes,
             waits_for_backups,
         }

@@ -221,7 +221,8 @@ fn a_catalog_keeps_its_bytes() {
             cold_starts: 13,
         }),
         decisions: 14,
-        began: moment(15),
+        began: moment(15).position,
+        unlisted_since_s: 15,
         packs: [(16, lifetime)].into(),
         roots: [(ROOT_ID, lifetime)].into(),
         scrub: ScrubProgress {

@@ -11,7 +11,8 @@ fn garbage_waits_a_week_for_a_list_of_the_backups_and_says_so() {
     rewrite(&mut lab);
     lab.platform.get().faults.unknown_backups = 1.0;
     lab.pass_days(0);
-    lab.pass_days(6);
+    lab.pass_days(1);
+    lab.pass_days(5);
     assert!(export(&lab, Some(number)) == Ok(old), "the wait ends early");
     assert!(lab.volume.borrow().waits_for_backups());
     lab.pass_days(2);
@@ -44,4 +45,18 @@ fn only_a_backup_from_before_a_recovery_stops_keeping_its_files() {
         };
         assert!(export(&lab, Some(number)) == expected, "{has_recovery}");
     }
+}
+
+#[test]
+fn a_short_failure_of_the_list_costs_an_old_backup_nothing() {
+    let mut lab = lab();
+    let (number, old) = (rewrite(&mut lab), lab.file.clone());
+    let backup = lab.platform.get().clusters[0].backup();
+    lab.platform.get().clusters[0].backups.push(backup);
+    rewrite(&mut lab);
+    for (unknown_backups, days) in [(0.0, 0), (0.0, 20), (1.0, 20), (1.0, 6), (0.0, 0), (1.0, 6)] {
+        lab.platform.get().faults.unknown_backups = unknown_backups;
+        lab.pass_days(days);
+    }
+    assert!(export(&lab, Some(number)) == Ok(old));
 }

@@ -162,12 +162,7 @@ impl Oracle {
             !data.is_whole(had)
                 || all.all(|it| !it.is_whole(had) || it.is_whole(|id| !deleted.contains(&id)))
         };
-        let backups = Vec::from_iter(
-            platform.get().clusters[site]
-                .backups
-                .iter()
-                .map(|it| it.disks.view.clone()),
-        );
+        let backups = platform.get().protected_backups(site);
         let current = self.cluster_data(site);
         assert!(current.iter().all(is_spared), "a needed pack is deleted");
         for backup in backups {

@@ -1,6 +1,6 @@
 //! Two clusters, one bucket and two clocks in memory.
 
-use crate::disks::Disks;
+use crate::disks::{Disks, View};
 use bytes::Bytes;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -41,6 +41,8 @@ pub(crate) struct Backup {
     pub disks: Disks,
     pub decision: Decision,
     pub position: Position,
+    /// When a scheduled backup was taken.
+    pub taken: Clocks,
 }
 
 pub(crate) struct Nodes {
@@ -50,6 +52,8 @@ pub(crate) struct Nodes {
     /// Earlier contents of the disks that a host can bring back. All contain the anchor.
     pub old_disks: Vec<Backup>,
     pub backups: Vec<Backup>,
+    /// When a node last gave no complete list of the backups.
+    pub last_unlisted: Clocks,
 }
 
 impl Nodes {
@@ -60,6 +64,7 @@ impl Nodes {
             decision: Decision::default(),
             old_disks: Vec::new(),
             backups: Vec::new(),
+            last_unlisted: Clocks::default(),
         }
     }
 
@@ -75,6 +80,7 @@ impl Nodes {
             disks: self.disks.clone(),
             decision: self.decision.clone(),
             position: self.position(),
+            taken: Clocks::default(),
         }
     }
 
@@ -179,6 +185,21 @@ impl Platform {
         self.now.cluster_s = self.now.cluster_s.saturating_add_signed(cluster_s);
         self.elapsed.guard_s += guard_s.max(0).cast_unsigned();
         self.elapsed.cluster_s += cluster_s.max(0).cast_unsigned();
+    }
+
+    /// The backups whose files the collector must keep. It need not if the cluster has failed to list one after a week,
+    /// or if one precedes a recovery and is a month old.
+    pub(crate) fn protected_backups(&self, site: usize) -> Vec<Arc<View>> {
+        let nodes = &self.clusters[site];
+        let is_protected = |it: &&Backup| {
+            let is_superseded = it.position.term < nodes.disks.view.history.recovery_term;
+            let week_after =
+                |at: fn(Clocks) -> u64| at(nodes.last_unlisted) >= at(it.taken) + 7 * DAY_S;
+            let was_unlisted = week_after(|it| it.guard_s) && week_after(|it| it.cluster_s);
+            !(was_unlisted || is_superseded && self.elapsed.since(it.taken) >= 30 * DAY_S)
+        };
+        let protected = nodes.backups.iter().filter(is_protected);
+        protected.map(|it| it.disks.view.clone()).collect()
     }
 
     pub(crate) fn happens(&mut self, chance: fn(Faults) -> f64) -> bool {

@@ -145,10 +145,14 @@ impl Cluster for Process {
 
     fn backups(&self) -> Result<Backups, Error> {
         let mut platform = self.platform()?;
-        if platform.happens(|it| it.unknown_backups) {
+        let is_unknown = platform.happens(|it| it.unknown_backups);
+        let lags = is_unknown || platform.happens(|it| it.unknown_backups);
+        if lags {
+            platform.clusters[self.site].last_unlisted = platform.elapsed;
+        }
+        if is_unknown {
             return Ok(Backups::Unknown);
         }
-        let lags = platform.happens(|it| it.unknown_backups);
         let nodes = &platform.clusters[self.site];
         let mut retained = Vec::from_iter(nodes.backups.iter().map(|it| it.position));
         Ok(Backups::Positions {

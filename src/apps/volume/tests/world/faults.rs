@@ -2,7 +2,7 @@
 
 use super::{MACHINES, Site, World};
 use crate::disks::View;
-use crate::platform::{Clocks, DAY_S, Nodes};
+use crate::platform::{Backup, Clocks, DAY_S, Nodes};
 use crate::versions::Data;
 use rand::RngExt;
 use rand::seq::{IndexedRandom, IteratorRandom};
@@ -28,8 +28,12 @@ impl World {
             }
             20..30 => {
                 self.log(site, "backup");
+                let taken = self.platform.get().elapsed;
                 let nodes = &mut self.platform.get().clusters[site];
-                nodes.backups.push(nodes.backup());
+                nodes.backups.push(Backup {
+                    taken,
+                    ..nodes.backup()
+                });
                 nodes.backups.drain(..nodes.backups.len().saturating_sub(2));
             }
             30..50 if self.settings.has_bucket => self.copy_bucket(site),
