@@ -157,14 +157,12 @@ impl Journal {
                 synced_len: HEAD_LEN as u64,
                 broken: false,
             };
-            return Ok((
-                journal,
-                Opened {
-                    genesis_time: now,
-                    records: Vec::new(),
-                    cut_len: 0,
-                },
-            ));
+            let opened = Opened {
+                genesis_time: now,
+                records: Vec::new(),
+                cut_len: 0,
+            };
+            return Ok((journal, opened));
         }
         let opened = read(path, &bytes, chain_id)?;
         let len = bytes.len() as u64 - opened.cut_len;

@@ -36,13 +36,13 @@ def idle_clients_and_a_wrong_restore_do_not_disturb_a_copy() -> None:
     with lab() as it, contextlib.ExitStack() as idle:
         copy = it.mount(*COLLECTS)
         it.store(copy, "file", contents("file"))
-        host, port = copy.address.removeprefix("http://").split(":")
+        host, port = copy.address().removeprefix("http://").split(":")
         for _ in range(300):
             idle.enter_context(socket.create_connection((host, int(port)), timeout=3))
-        assert copy.request("/health") == (200, "serving\n")
+        assert copy.request("/health") == (200, "serving")
         it.start(["true"], "--no-wait", "--owner", OWNER, "--restore", 999_999).ends(guarded.MISMATCH)
         it.store(copy, "later", contents("later"))
-        assert copy.request("/health") == (200, "serving\n")
+        assert copy.request("/health") == (200, "serving")
 
 
 def postgresql_restarts_on_a_full_volume_and_deletes_rows() -> None:

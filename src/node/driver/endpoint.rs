@@ -22,7 +22,7 @@ pub(super) fn answered(cx: &Context, known: u64, found: u64) {
 
 pub(super) fn unreachable(cx: &Context, trouble: Trouble) {
     let text = format!(
-        "the chain is unreachable: {}. The current leader keeps working, but restarts and transactions are paused",
+        "the chain is unreachable: {}. A leader that is running keeps working, but restarts and transactions are paused",
         trouble.whole
     );
     let before = cx

@@ -206,7 +206,7 @@ impl Supervisor {
             (Choice::None, None) => anyhow::bail!("This node is in no class."),
             (Choice::None, Some(_)) => Ok(None),
             (_, Some(code)) => anyhow::bail!(
-                "This node is already in the class {}. To leave it, enter: join none",
+                "This node is already in the class {}. To join another, enter join none first",
                 code.words()
             ),
             (Choice::New, None) => {
