@@ -120,8 +120,10 @@ async fn relay(
             ready = socket.ready(Interest::READABLE) => {
                 ready?;
                 let mut payload = Vec::with_capacity(PAYLOAD_BYTES_MAX);
-                if socket.try_recv_buf(&mut payload).is_ok() {
-                    link.send(&packet::udp(flow.reversed(), OsRng.next_u32() as u16, &payload));
+                if socket.try_recv_buf(&mut payload).is_ok()
+                    && let Some(packet) = packet::udp(flow.reversed(), OsRng.next_u32() as u16, &payload)
+                {
+                    link.send(&packet);
                 }
             }
             () = sleep(IDLE_TIMEOUT), if mark.is_none() => return Ok(()),

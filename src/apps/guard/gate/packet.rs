@@ -1,20 +1,17 @@
 //! Reads and writes IPv4 packets that carry TCP or UDP (RFCs 791, 9293 and 768).
 
-use std::net::{Ipv4Addr, SocketAddrV4};
+use etherparse::{
+    IpHeaders, IpNumber, Ipv4Header, Ipv4Slice, PacketBuilder, PacketBuilderStep, TcpHeader,
+    TcpSlice, UdpSlice,
+};
+use std::net::SocketAddrV4;
 
-const IP_BYTES: usize = 20;
-const TCP_BYTES: usize = 20;
-const UDP_BYTES: usize = 8;
-const SYN: u8 = 0x02;
-const ACK: u8 = 0x10;
-/// The flag "more fragments", and a fragment's offset.
-const FRAGMENT: u16 = 0x3fff;
 const HOPS: u8 = 64;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Protocol {
-    Tcp = 6,
-    Udp = 17,
+    Tcp,
+    Udp,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -42,110 +39,74 @@ pub(super) struct Packet<'a> {
 impl<'a> Packet<'a> {
     /// Returns `None` for another protocol, a fragment or a malformed packet. The link leaves checksums out.
     pub(super) fn parse(bytes: &'a [u8]) -> Option<Self> {
-        let header: &[u8; IP_BYTES] = bytes.first_chunk()?;
-        let (protocol, header_bytes) = match header[9] {
-            6 => (Protocol::Tcp, TCP_BYTES),
-            17 => (Protocol::Udp, UDP_BYTES),
+        let ip = Ipv4Slice::from_slice(bytes)
+            .ok()
+            .filter(|it| !it.is_payload_fragmented())?;
+        let segment = ip.payload().payload;
+        let (protocol, from, to) = match ip.payload_ip_number() {
+            IpNumber::TCP => {
+                let tcp = TcpSlice::from_slice(segment).ok()?;
+                (Protocol::Tcp, tcp.source_port(), tcp.destination_port())
+            }
+            IpNumber::UDP => {
+                let udp = UdpSlice::from_slice(segment).ok()?;
+                (Protocol::Udp, udp.source_port(), udp.destination_port())
+            }
             _ => return None,
         };
-        let start = usize::from(header[0] & 0xf) * 4;
-        let segment = bytes.get(start..usize::from(number(header, 2)))?;
-        let is_whole = number(header, 6) & FRAGMENT == 0 && segment.len() >= header_bytes;
-        let address = |ip: usize, port| {
-            let ip = Ipv4Addr::new(header[ip], header[ip + 1], header[ip + 2], header[ip + 3]);
-            SocketAddrV4::new(ip, number(segment, port))
+        let flow = Flow {
+            from: SocketAddrV4::new(ip.header().source_addr(), from),
+            to: SocketAddrV4::new(ip.header().destination_addr(), to),
         };
-        (header[0] >> 4 == 4 && start >= IP_BYTES && is_whole).then(|| Self {
+        Some(Self {
             protocol,
-            flow: Flow {
-                from: address(12, 0),
-                to: address(16, 2),
-            },
+            flow,
             segment,
         })
     }
 
     /// The initial sequence number, if this TCP segment opens a connection.
     pub(super) fn opening(&self) -> Option<[u8; 4]> {
-        let sequence = self.segment[4..].first_chunk().copied();
-        sequence.filter(|_| self.segment[13] & (SYN | ACK) == SYN)
+        let tcp = TcpSlice::from_slice(self.segment).ok()?;
+        (tcp.syn() && !tcp.ack()).then(|| tcp.sequence_number().to_be_bytes())
     }
 
     /// The payload of a UDP packet.
     pub(super) fn datagram(&self) -> &'a [u8] {
-        &self.segment[UDP_BYTES..]
+        UdpSlice::from_slice(self.segment).map_or(&[], |it| it.payload())
     }
 }
 
-/// A packet with this TCP segment, whose ports are replaced.
+/// A packet with this segment of a parsed TCP packet, whose ports are replaced.
 pub(super) fn tcp(flow: Flow, segment: &[u8]) -> Vec<u8> {
-    build(Protocol::Tcp, flow, 0, segment)
-}
-
-/// `id` tells datagrams apart if the kernel fragments them for a container.
-pub(super) fn udp(flow: Flow, id: u16, payload: &[u8]) -> Vec<u8> {
-    let len = (UDP_BYTES + payload.len()) as u16;
-    let header = [0, 0, len, 0].map(u16::to_be_bytes).concat();
-    build(Protocol::Udp, flow, id, &[&header[..], payload].concat())
-}
-
-fn build(protocol: Protocol, flow: Flow, id: u16, segment: &[u8]) -> Vec<u8> {
-    let addresses = [flow.from.ip().octets(), flow.to.ip().octets()].concat();
-    let len = segment.len() as u16;
-    let start = [0x4500, IP_BYTES as u16 + len, id, 0]
-        .map(u16::to_be_bytes)
-        .concat();
-    let mut bytes = [
-        &start[..],
-        &[HOPS, protocol as u8, 0, 0],
-        &addresses,
-        segment,
-    ]
-    .concat();
-    let (header, segment) = bytes.split_at_mut(IP_BYTES);
-    let sum = checksum(&[header]);
-    set_number(header, 10, sum);
-    let sum_at = match protocol {
-        Protocol::Tcp => 16,
-        Protocol::Udp => 6,
-    };
-    for (at, value) in [(0, flow.from.port()), (2, flow.to.port()), (sum_at, 0)] {
-        set_number(segment, at, value);
-    }
-    let sum = checksum(&[
-        &addresses,
-        &[0, protocol as u8],
-        &len.to_be_bytes(),
-        segment,
-    ]);
-    // For UDP, zero would mean that there is no checksum.
-    set_number(segment, sum_at, if sum == 0 { u16::MAX } else { sum });
+    let (mut header, payload) =
+        TcpHeader::from_slice(segment).expect("the segment was parsed before");
+    (header.source_port, header.destination_port) = (flow.from.port(), flow.to.port());
+    let builder = ip(flow, 0).tcp_header(header);
+    let mut bytes = Vec::with_capacity(builder.size(payload.len()));
+    builder
+        .write(&mut bytes, payload)
+        .expect("the segment came in a packet with at least this header");
     bytes
 }
 
-/// RFC 1071. Only the last part may have an odd length.
-fn checksum(parts: &[&[u8]]) -> u16 {
-    let mut sum = 0_u64;
-    for part in parts {
-        let (pairs, rest) = part.as_chunks();
-        sum += pairs
-            .iter()
-            .map(|it| u64::from(u16::from_be_bytes(*it)))
-            .sum::<u64>();
-        sum += rest.first().map_or(0, |it| u64::from(*it) << 8);
-    }
-    while sum > 0xffff {
-        sum = (sum & 0xffff) + (sum >> 16);
-    }
-    !(sum as u16)
+/// `id` tells datagrams apart if the kernel fragments them for a container. `None` if the payload does not fit.
+pub(super) fn udp(flow: Flow, id: u16, payload: &[u8]) -> Option<Vec<u8>> {
+    let builder = ip(flow, id).udp(flow.from.port(), flow.to.port());
+    let mut bytes = Vec::with_capacity(builder.size(payload.len()));
+    builder.write(&mut bytes, payload).ok().map(|()| bytes)
 }
 
-fn number(bytes: &[u8], at: usize) -> u16 {
-    u16::from_be_bytes([bytes[at], bytes[at + 1]])
-}
-
-fn set_number(bytes: &mut [u8], at: usize, value: u16) {
-    bytes[at..at + 2].copy_from_slice(&value.to_be_bytes());
+fn ip(flow: Flow, identification: u16) -> PacketBuilderStep<IpHeaders> {
+    let header = Ipv4Header {
+        source: flow.from.ip().octets(),
+        destination: flow.to.ip().octets(),
+        identification,
+        time_to_live: HOPS,
+        dont_fragment: false,
+        ..Ipv4Header::default()
+    };
+    PacketBuilder::ip(IpHeaders::Ipv4(header, Default::default()))
 }
 
 #[test]
@@ -154,11 +115,9 @@ fn a_datagram_is_read_back_but_no_part_or_fragment_of_it() {
         from: "192.0.0.2:5353".parse().unwrap(),
         to: "10.0.0.1:53".parse().unwrap(),
     };
-    let mut bytes = udp(flow, 7, b"odd");
+    let mut bytes = udp(flow, 7, b"odd").unwrap();
     let packet = Packet::parse(&bytes).unwrap();
     assert_eq!((packet.flow, packet.datagram()), (flow, &b"odd"[..]));
-    assert_eq!(checksum(&[&bytes[..IP_BYTES]]), 0);
-    assert_eq!(checksum(&[&[0, 17, 0, 11], &bytes[12..]]), 0);
     assert!((0..bytes.len()).all(|len| Packet::parse(&bytes[..len]).is_none()));
     bytes[6] = 0x20;
     assert!(Packet::parse(&bytes).is_none());

@@ -410,9 +410,9 @@ mod tests {
             ),
             (
                 b"\x81\xa5quote\xdd\xff\xff\xff\xff".to_vec(),
-                "quote is truncated",
+                "attestation is not MessagePack",
             ),
-            (nested, "a is nested deeper"),
+            (nested, "depth limit"),
             (vec![0, 3], "platform is AMD SEV-SNP"),
             (vec![0, 0, 0xfe, 0xff, 0xff, 0xff], "quote is truncated"),
             (
