@@ -138,9 +138,12 @@ impl Sources<'_> {
             if let Some(Fetched::Inventory(it)) = self.fetch(at, Fetch::Inventory, 0).await {
                 self.answered[at].inventory = Some(it);
             }
-            let inventories = self.answered.iter().filter_map(|it| it.inventory.as_ref());
-            let offered = inventories.filter_map(|it| it.newest).filter(&fits);
-            let ranked = offered.map(|id| (id, self.is_confirmed(id)));
+            let ranked = self.answered.iter().filter_map(|it| {
+                let id = it.inventory.as_ref()?.newest.filter(&fits)?;
+                let is_confirmed = self.is_confirmed(id);
+                // An owner may accept the word of one voter, but never that of another member.
+                (is_confirmed || self.voters.contains(&it.token)).then_some((id, is_confirmed))
+            });
             best = ranked.max_by_key(|(id, is_confirmed)| (*is_confirmed, id.index));
             at += 1;
         }
