@@ -49,15 +49,24 @@ impl Reserves {
     pub(super) fn are_open_to(
         &self,
         files: &impl Files<Ino = Ino>,
-        mut folders: impl Iterator<Item = Ino>,
+        folders: impl Iterator<Item = Ino>,
         name: &[u8],
         size: u64,
     ) -> bool {
-        // VACUUM needs the maps of a table's free and visible pages.
-        let is_small =
-            size <= SMALL_FILE_BYTES || name.ends_with(b"_fsm") || name.ends_with(b"_vm");
-        let directory = folders.find(|it| self.0.contains_key(it));
-        directory.is_some_and(|it| is_small || is_recovering(files, it))
+        let folders = Vec::from_iter(folders);
+        let Some(&directory) = folders.iter().find(|it| self.0.contains_key(it)) else {
+            return false;
+        };
+        // Many small tables would use the reserve up. VACUUM needs only their maps of free and visible pages.
+        let is_needed = match files
+            .find(directory, b"base")
+            .is_some_and(|it| folders.contains(&it))
+        {
+            true => name.ends_with(b"_fsm") || name.ends_with(b"_vm") || name.starts_with(b"pg_"),
+            false => size <= SMALL_FILE_BYTES,
+        };
+        // An empty file takes no more than its name.
+        size == 0 || is_needed || is_recovering(files, directory)
     }
 }
 

@@ -68,9 +68,12 @@ impl Collector {
         }
         catalog.clock.advance(ports.keys.now_s(), reading.time_s);
         catalog.began = position.unwrap_or(catalog.began);
-        let has_new_history = catalog.history.replace(reading.history) != Some(reading.history);
+        let earlier = catalog.history.replace(reading.history);
+        let has_new_history = earlier != Some(reading.history);
+        let has_recovery =
+            earlier.is_some_and(|it| it.recovery_term != reading.history.recovery_term);
         let has_decision = std::mem::replace(&mut catalog.decisions, decisions) != decisions;
-        if has_decision {
+        if has_decision || has_recovery {
             hold_all(catalog);
         } else if has_new_history {
             hold_needed(catalog);
@@ -121,13 +124,18 @@ impl Collector {
         let recovery_term = catalog.history.map_or(0, |it| it.recovery_term);
         let unlisted_since_s = catalog.unlisted_since_s.min(elapsed_s);
         let has_waited = elapsed_s - unlisted_since_s >= BACKUP_WAIT_S;
-        let waits_for_backups = Cell::new(false);
+        let (waits_for_backups, last_listed) = (Cell::new(false), catalog.began);
         let fate = |it: &Lifetime| {
             let fate = it.fate(elapsed_s, garbage_s, &self.backups, recovery_term);
             waits_for_backups.set(waits_for_backups.get() || matches!(fate, Fate::Unlisted { .. }));
+            // Without any list, the backups in the last one may need whatever existed then.
+            let is_after_last_list =
+                !matches!(self.backups, Backups::Unknown) || it.from.position >= last_listed;
             match fate {
                 Fate::Delete if !self.is_exported => Fate::Delete,
-                Fate::Unlisted { is_overdue: true } if has_waited && !self.is_exported => {
+                Fate::Unlisted { is_overdue: true }
+                    if has_waited && is_after_last_list && !self.is_exported =>
+                {
                     Fate::Delete
                 }
                 Fate::Delete | Fate::Unlisted { .. } | Fate::Wait => Fate::Wait,

@@ -24,6 +24,8 @@ const ANCHOR_PAUSE: Duration = Duration::from_millis(200);
 const ANCHOR_REPORT_INTERVAL: Duration = Duration::from_secs(15);
 /// A checkpoint does not wait longer for the list of backups. It then deletes nothing.
 const BACKUPS_TIMEOUT: Duration = Duration::from_secs(3);
+const SLOW_LISTING_INTERVAL: Duration = Duration::from_secs(3_600);
+const SLOW_LISTING_ATTEMPTS: usize = 4;
 /// A node replicates four records of one application at a time. The next four are on their way to it meanwhile.
 const STAGES_AT_ONCE: usize = 8;
 /// It ends a concurrent request before the client gives up on the node.
@@ -50,6 +52,8 @@ pub(super) struct Nodes {
     /// This copy is stopping cleanly, so its writes name no holder.
     is_leaving: AtomicBool,
     staging: Mutex<Staging>,
+    /// When a node last listed the backups, or guard last waited for that.
+    backups_known_at: Mutex<Instant>,
     secrets: Mutex<BTreeMap<Epoch, Zeroizing<[u8; 32]>>>,
 }
 
@@ -74,6 +78,7 @@ impl Nodes {
             summary: Mutex::new(summary),
             is_leaving: AtomicBool::new(false),
             staging: Mutex::new(Staging::Unknown),
+            backups_known_at: Mutex::new(Instant::now()),
             secrets: Mutex::default(),
         }
     }
@@ -320,13 +325,28 @@ impl Cluster for Nodes {
     }
 
     fn backups(&self) -> Result<Backups, Error> {
-        self.session.wait_for(async {
-            let backups = timeout(BACKUPS_TIMEOUT, self.ask_for_backups()).await;
-            Ok(backups
-                .ok()
-                .and_then(Result::ok)
-                .unwrap_or(Backups::Unknown))
-        })
+        let ask = || {
+            self.session.wait_for(async {
+                let backups = timeout(BACKUPS_TIMEOUT, self.ask_for_backups()).await;
+                Ok(backups
+                    .ok()
+                    .and_then(Result::ok)
+                    .unwrap_or(Backups::Unknown))
+            })
+        };
+        // A node finishes a slow listing after its answer, and keeps it only briefly. So guard sometimes asks for longer.
+        let is_due = lock(&self.backups_known_at).elapsed() >= SLOW_LISTING_INTERVAL;
+        let mut backups = ask()?;
+        for _ in 0..SLOW_LISTING_ATTEMPTS {
+            if is_due && matches!(backups, Backups::Unknown) {
+                std::thread::sleep(BACKUPS_TIMEOUT);
+                backups = ask()?;
+            }
+        }
+        if is_due || !matches!(backups, Backups::Unknown) {
+            *lock(&self.backups_known_at) = Instant::now();
+        }
+        Ok(backups)
     }
 
     fn is_exported(&self) -> Result<bool, Error> {

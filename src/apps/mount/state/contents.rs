@@ -112,8 +112,10 @@ impl State {
     }
 
     fn may_use_reserves(&self, name: Option<(Ino, &[u8])>, size: u64) -> bool {
-        if self.reserves.bytes() == 0 {
-            return true;
+        // The answer costs a read of PostgreSQL's control file, and matters only if the volume is nearly full.
+        let reserved = self.reserves.bytes();
+        if reserved == 0 || self.volume.usage().free_bytes > 2 * reserved {
+            return false;
         }
         name.is_some_and(|(parent, name)| {
             let folders =

@@ -7,9 +7,14 @@ use synod_volume::recovery::Request;
 #[test]
 fn garbage_waits_a_week_for_a_list_of_the_backups_and_says_so() {
     let mut lab = lab();
-    let (number, old) = (rewrite(&mut lab), lab.file.clone());
+    let (listed, listed_file) = (lab.volume.borrow().checkpoint_number(), lab.file.clone());
+    let backup = lab.platform.get().clusters[0].backup();
+    lab.platform.get().clusters[0].backups.push(backup);
     rewrite(&mut lab);
     lab.platform.get().faults.unknown_backups = 1.0;
+    rewrite(&mut lab);
+    let (number, old) = (rewrite(&mut lab), lab.file.clone());
+    rewrite(&mut lab);
     lab.pass_days(0);
     lab.pass_days(1);
     lab.pass_days(5);
@@ -17,6 +22,10 @@ fn garbage_waits_a_week_for_a_list_of_the_backups_and_says_so() {
     assert!(lab.volume.borrow().waits_for_backups());
     lab.pass_days(2);
     assert_eq!(export(&lab, Some(number)), Err(Error::NoSnapshot(number)));
+    assert!(
+        export(&lab, Some(listed)) == Ok(listed_file),
+        "a listed backup"
+    );
     lab.platform.get().faults.unknown_backups = 0.0;
     lab.pass_days(0);
     assert!(!lab.volume.borrow().waits_for_backups());
