@@ -1,4 +1,4 @@
-//! Error responses: RFC 9457 problem documents for the errors of the catalogue, plus the prototype's `error` field.
+//! Error responses: RFC 9457 problem documents for the errors of the catalogue, plus an `error` field.
 
 use crate::errors::Fault;
 use axum::http::{HeaderValue, StatusCode, header};
@@ -30,7 +30,7 @@ impl Problem {
         .error(fault.title)
     }
 
-    /// The prototype's words, which its clients compare, where they say more than the title.
+    /// A short text that clients compare, where it says more than the title.
     pub fn error(self, words: &str) -> Self {
         self.with("error", Value::from(words))
     }

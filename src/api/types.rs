@@ -1,4 +1,4 @@
-//! The JSON bodies of the API. They keep the prototype's names and shapes. Fields may be added, but never renamed.
+//! The JSON bodies of the API. Fields may be added, but never renamed.
 
 mod admission;
 mod allowed;

@@ -69,7 +69,7 @@ fn member(member: abi::Member) -> Result<Member, Misshapen> {
     })
 }
 
-/// Office and members, both read at `block`; tokens without a registration are left out.
+/// Converts the results of `office()` and `members()` at `block`. It leaves out tokens without a registration.
 pub(crate) fn view(
     block: BlockRef,
     office: &abi::Office,

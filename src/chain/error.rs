@@ -71,7 +71,7 @@ pub enum ChainError {
     /// 32 bytes that are no secp256k1 key (zero, or not below the group's order).
     #[error("the wallet's secret is not a valid secp256k1 private key. Use another key")]
     BadKey,
-    /// The contract said no.
+    /// The contract has reverted.
     #[error("the contract rejected {function}: {reason}")]
     Reverted {
         /// Which function.
@@ -82,7 +82,7 @@ pub enum ChainError {
     /// The wallet cannot pay.
     #[error("wallet {wallet} cannot pay for {function}: {why}. Send ether to this wallet")]
     NoGas {
-        /// Whose purse.
+        /// The wallet that would pay.
         wallet: Address,
         /// For what.
         function: &'static str,
@@ -96,7 +96,7 @@ pub enum ChainError {
          contract adopt"
     )]
     OverBudget {
-        /// Whose purse.
+        /// The wallet that would pay.
         wallet: Address,
         /// For what.
         function: &'static str,

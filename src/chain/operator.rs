@@ -37,7 +37,7 @@ pub struct DeployParams {
 /// A chain, before there is a contract on it.
 pub struct Ground {
     endpoints: Endpoints,
-    /// What the endpoint says; whoever deploys has to have meant it.
+    /// The value that the endpoint reports. The caller must check that the user intended it.
     pub chain_id: u64,
 }
 

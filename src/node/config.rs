@@ -62,7 +62,7 @@ use synod_wire::{Address, ClusterId, Token, Wh};
 /// The largest integer that JavaScript reads exactly.
 const TOKEN_MAX: u64 = (1 << 53) - 1;
 
-/// What was said, by option name (`token`, `rpc`, …); nothing is believed yet.
+/// Option values by name (`token`, `rpc`, …), before validation.
 #[derive(Clone, Debug, Default)]
 pub struct RawOptions(pub BTreeMap<&'static str, String>);
 
@@ -116,7 +116,7 @@ pub struct Config {
     pub http_rate: u32,
     /// Names besides `localhost` and literal addresses that `Host` may carry.
     pub http_names: Vec<String>,
-    /// What the API's port shows to whoever is not on this machine; none = nothing is encrypted there.
+    /// The certificate for remote clients of the API. Without one, the API is not encrypted.
     pub http_tls: Option<Certificate>,
     /// Where the TLS link listens; what the contract publishes, without a gateway.
     pub link: SocketAddrV4,
@@ -134,13 +134,13 @@ pub struct Config {
     pub timing: Timing,
     /// Re-sending and expiry of trades.
     pub trades: TradeSettings,
-    /// What each member is credited once; none = the default at a birth, whatever the log says afterwards.
+    /// Each member's initial credit. `None` takes the default at a bootstrap, and the log's value afterwards.
     pub initial_credit: Option<Wh>,
-    /// Bytes of entries between two snapshots of the log; none = the default at a birth, whatever the log says afterwards.
+    /// Bytes of entries between two Raft snapshots. `None` takes the default at a bootstrap, and the log's value afterwards.
     pub snapshot_after_bytes: Option<u64>,
     /// Where frames to these members go until a frame of theirs has verified.
     pub peers: BTreeMap<Token, SocketAddrV4>,
-    /// Members that are expected (`--nodes` of the prototype); the contract decides who is one.
+    /// The members that `--nodes` expects. Only the contract decides who is a member.
     pub expected: BTreeSet<Token>,
     /// What an operator should read once, at the start.
     pub notices: Vec<String>,

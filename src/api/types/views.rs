@@ -1,4 +1,4 @@
-//! The prototype's read-only responses. `/status` and `/members` contain the same data.
+//! The responses of `/info`, `/peers` and `/wallet-info`. `/status` and `/members` contain the same data.
 
 use serde::{Deserialize, Serialize};
 

@@ -73,7 +73,7 @@ impl Endpoints {
         }
     }
 
-    /// An endpoint must report this chain id before its answer alone is believed.
+    /// An endpoint must report this chain id before its answer counts alone.
     pub(crate) fn on_chain(self, chain_id: u64) -> Self {
         let chain_id = Some(chain_id);
         Self { chain_id, ..self }

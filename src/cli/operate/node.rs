@@ -156,7 +156,7 @@ pub(crate) fn run(args: &ArgMatches, extension: Extension) -> anyhow::Result<()>
     }
 }
 
-/// The same command line, in the same process: whoever waits for it notices nothing.
+/// Runs the same command line again in this process, so its parent sees no exit.
 fn start_again() -> anyhow::Result<()> {
     // what runs, also when another version has taken its place on the disk
     let mut program = std::process::Command::new("/proc/self/exe");
@@ -187,7 +187,7 @@ fn allow_more_files() {
     setrlimit(Resource::Nofile, files).ok();
 }
 
-/// The prompt beside the node: whoever leaves it asks the node to leave, by its control socket.
+/// Runs the prompt beside the node. When the prompt ends, it asks the node to stop, through the control socket.
 #[cfg(feature = "demo")]
 async fn typed(node: u64, socket: PathBuf) {
     // a node that nobody types at goes on; one that was left ends by itself

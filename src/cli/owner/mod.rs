@@ -86,7 +86,7 @@ fn contract() -> Command {
         ])
 }
 
-/// With a line for whoever waits.
+/// Shows a progress line meanwhile.
 async fn waiting<T>(args: &ArgMatches, what: &str, work: impl Future<Output = T>) -> T {
     let progress = crate::args::progress(args);
     progress.say(what);

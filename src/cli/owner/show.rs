@@ -218,7 +218,7 @@ pub(super) async fn history(chain: &Chain, args: &ArgMatches) -> anyhow::Result<
         kept.write(file)?;
     }
     let (as_json, follows) = (args.get_flag("json"), args.get_flag("follow"));
-    // whoever follows ends it by Ctrl-C, which would leave the line there
+    // Ctrl-C ends `--follow`, and would leave the progress line on the screen.
     let progress = (!follows).then(|| crate::args::progress(args));
     let mut told = 0;
     loop {

@@ -73,7 +73,7 @@ pub(super) async fn run(args: &ArgMatches) -> anyhow::Result<()> {
             };
             rows.push_str(&line);
         }
-        // whoever closes our output ends the command
+        // The command ends when its output is closed.
         above(|| output::write(&rows))?;
         rows.clear();
         read += page.trades.len() as u64;

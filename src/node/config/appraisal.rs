@@ -5,7 +5,7 @@ use super::resolver::{Resolver, Value};
 use synod_attest::{NodePolicy, Policy};
 use synod_collateral::Place;
 
-/// Without a policy file: whoever runs what I run, on hardware, up to date.
+/// The policy without a file: it admits nodes that run the same code on up-to-date hardware.
 fn same_as_own() -> NodePolicy {
     NodePolicy::from(Policy {
         same_as_own: true,

@@ -1,4 +1,4 @@
-//! What the chain may cost and how far it is believed, and who hears of trouble.
+//! The options for gas, for trust in RPC endpoints, and for alerts.
 
 use super::development::DEVELOPMENT_CHAIN;
 use super::forms::shown;
@@ -36,7 +36,7 @@ impl Resolver<'_> {
         self.convert("gas-budget", (expected, remedy), synod_chain::ether)
     }
 
-    /// Whoever is on the way must not read when a node is weak.
+    /// An eavesdropper must not learn when a node is in trouble.
     pub(super) fn webhook(&mut self, chain_id: Option<u64>) -> Option<reqwest::Url> {
         let value = self.optional("webhook")?;
         let url = reqwest::Url::parse(&value.text).ok();

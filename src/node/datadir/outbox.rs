@@ -241,7 +241,7 @@ impl Outbox {
         })
     }
 
-    /// Takes the result of [`Unsynced::sync`]. After an error, [`Self::said`] must be written again.
+    /// Takes the result of [`Unsynced::sync`]. After an error, [`Self::signed_intents`] must be written again.
     pub fn synced(&mut self, upto: u64, done: io::Result<()>) -> Result<(), DataDirError> {
         match done {
             // The kernel reports a write error once, so a later successful sync proves nothing.

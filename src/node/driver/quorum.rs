@@ -99,7 +99,7 @@ mod tests {
     #[test]
     fn election_or_short_silence_is_not_a_lost_quorum() {
         let mut majority = Majority::new(800);
-        // one of three is dead, and whoever has no seat is not needed
+        // One of three voters is dead, and members without a vote do not count.
         for now in (0..5_000).step_by(50) {
             let looked = majority.look(now, &view(), &[THREE, Token(4)], false);
             assert_eq!(looked, None, "{now} ms");

@@ -46,11 +46,11 @@ pub trait Backend: Any + Send + Sync {
     fn decide_trade(&self, id: TradeId, decision: TradeDecision) -> Pending<String, String>;
     /// What shows others that somebody was wrong: alarms from the entry `from` on, `limit` at most.
     fn proofs(&self, from: u64, limit: u32) -> types::Proofs;
-    /// The prototype's `/peers`.
+    /// The response to `GET /peers`.
     fn peers(&self) -> types::Peers;
-    /// The prototype's `/info`.
+    /// The response to `GET /info`.
     fn info(&self) -> types::Info;
-    /// The prototype's `/wallet-info`.
+    /// The response to `GET /wallet-info`.
     fn wallet_info(&self) -> types::WalletInfo;
     /// What happens here.
     fn events(&self) -> Arc<Events>;
@@ -75,7 +75,7 @@ pub trait Backend: Any + Send + Sync {
     /// The owner accepts what a cold start lacks; what that is, in words.
     fn recover(&self) -> Pending<String, String>;
 
-    /// Control socket only: the prototype's event lines, each without its newline: the last ones so far, and those from
+    /// Control socket only: the prompt's event lines, each without its newline: the last ones so far, and those from
     /// now on.
     fn lines(&self) -> (Vec<String>, broadcast::Receiver<String>);
     /// Control socket only: leave the cluster and end the process.
@@ -130,14 +130,14 @@ pub struct LeaderHint {
     pub token: u64,
     /// Its wallet, 0x and 40 hex digits.
     pub wallet: String,
-    /// Its API, when it has told us.
+    /// The address of its API, if it has sent one.
     pub url: Option<String>,
 }
 
 /// Why nothing was added.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum IncrementRefused {
-    /// We are not the leader in office.
+    /// This node is not the working leader.
     NotLeader { leader: Option<LeaderHint> },
     /// Not now: no quorum, muted, too busy.
     Unavailable { why: String, retry_after_s: u64 },

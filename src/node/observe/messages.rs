@@ -1,5 +1,5 @@
-//! The text of messages for the operator. Callers add the `Node N: ` prefix. Messages that the prototype also has begin
-//! with its exact words, because users search for them.
+//! The text of messages for the operator. Callers add the `Node N: ` prefix. Keep the first words of a message
+//! as they are, because users search for them.
 
 use synod_election::{CallRefusal, Loss, Notice};
 use synod_ledger::{Decision, Notification, OFFER_TTL_MAX_MS, TradeDecision, TradeRecord};

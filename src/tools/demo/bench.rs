@@ -257,7 +257,7 @@ impl Load {
             .saturating_sub(self.begun.load(Ordering::Relaxed))
     }
 
-    /// Whole whoever panicked.
+    /// The data stays valid after a panic.
     fn tally(&self) -> MutexGuard<'_, Tally> {
         self.tally.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -347,7 +347,7 @@ async fn ended(clients: Vec<JoinHandle<anyhow::Result<()>>>) -> anyhow::Result<(
     Ok(())
 }
 
-/// The seconds of the run, for whoever watches. It has no end of its own.
+/// Shows the elapsed seconds until it is dropped.
 async fn watched(load: &Load, progress: &Progress) {
     let (plan, lasts) = (&load.plan, load.plan.lasts);
     loop {

@@ -80,7 +80,7 @@ impl ClassCode {
         words.join("-")
     }
 
-    /// Seed of the simulated world: whoever has it holds every key of that world.
+    /// The simulator's seed, from which every simulated key follows.
     pub(crate) fn world_seed(&self) -> [u8; 32] {
         *self.0.derive(WORLD_LABEL)
     }

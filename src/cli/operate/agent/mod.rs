@@ -18,7 +18,7 @@ use std::time::Duration;
 use synod_agent::Agent;
 use synod_command::files::typed_path;
 
-/// Whoever debugs looks at the terminal, so he hears soon that nobody answers; a node waits longer.
+/// Shorter than a node's timeout, because a person is waiting at the terminal.
 const AGENT_WAIT_S: &str = "3";
 
 const EXAMPLES: &str = "\

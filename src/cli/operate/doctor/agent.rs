@@ -8,7 +8,7 @@ use synod_node::Config;
 const SOCKET: &str = "agent socket";
 const VERSION: &str = "agent version";
 const INSTANCE: &str = "instance";
-/// Whoever asks for a diagnosis looks at the terminal; a node waits longer.
+/// Shorter than a node's timeout, because a person is waiting at the terminal.
 const WAIT_MAX: Duration = Duration::from_secs(3);
 
 pub(super) async fn look(config: &Config) -> ([Finding; 3], Option<(Agent, Info)>) {

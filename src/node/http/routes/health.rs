@@ -84,7 +84,7 @@ impl NodeBackend {
     }
 }
 
-/// `fault`: why the log's engine has stopped.
+/// `fault` says why Raft has stopped.
 fn parts(snapshot: &StatusSnapshot, fault: Option<&str>) -> Vec<Part> {
     let (waits_for, starting) = waits_for(snapshot);
     let mut held_up = false;
@@ -163,7 +163,7 @@ fn well(snapshot: &StatusSnapshot) -> [Part; 10] {
     };
     let block = snapshot.view.as_ref().map(|view| view.block.number);
     let chain = match (&snapshot.chain_trouble, block) {
-        // whoever leads goes on without it
+        // The leader goes on without it.
         (Some(trouble), _) => {
             let why = &trouble.whole;
             format!("unreachable, and needed for the next election: {why}")

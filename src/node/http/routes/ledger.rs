@@ -267,7 +267,7 @@ mod tests {
     use synod_wire::trade::Side;
     use synod_wire::{ClusterId, Hash, Incarnation, SessionKey, Terms, TradeId};
 
-    /// Whoever hears of a trade's end may look before the driver has.
+    /// A client that learns of a trade's end may ask before the driver has seen it.
     #[test]
     fn decided_offers_reserve_no_credits() {
         let (cluster, incarnation) = (ClusterId(Hash([1; 32])), Incarnation(1));

@@ -1,4 +1,4 @@
-//! `GET /members`, `/members/<token>/verdict` and the prototype's `/peers`: the members, their health and their evidence.
+//! `GET /members`, `/members/<token>/verdict` and `/peers`: the members, their health and their evidence.
 
 use super::prelude::*;
 use crate::config::advertised;

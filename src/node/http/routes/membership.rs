@@ -72,7 +72,7 @@ impl NodeBackend {
             return ready(Err(AdoptionRefused::NotAsked { phase })).boxed();
         };
         let unavailable = |why: String| AdoptionRefused::Unavailable { why };
-        // what the owner's key signed is known at once, so that no stranger keeps it out; else the chain's endpoints are asked, one question at a time
+        // The owner's signature is recognised at once, so other clients cannot delay it. Other signers wait for the chain, one at a time.
         let turn = match asked.by_key(&chain.domain(), &signature) {
             Some(_) => None,
             None => match Arc::clone(&self.adoption_check).try_acquire_owned() {

@@ -10,7 +10,7 @@ pub(super) async fn metrics(State(backend): State<Shared>) -> impl IntoResponse 
 }
 
 impl NodeBackend {
-    /// Metrics show what `/status` shows: told from the same facts at the same moment.
+    /// Metrics and `/status` come from the same status snapshot.
     pub(super) fn update_metrics(&self, snapshot: &StatusSnapshot) {
         let (log, view) = (self.replica(), snapshot.view.as_ref());
         if let Some(registered) = self.registered.get() {

@@ -40,7 +40,7 @@ impl Backend for NodeBackend {
         let log = self.replica();
         let refused = self.status.look(|snapshot| {
             let reads = log.is_some() && !snapshot.muted && !snapshot.summary.is_empty();
-            // whoever is on this machine may read, and be a stranger
+            // A local client may read without a credential, so it gets only the public text.
             (!reads).then(|| snapshot.clone().for_unauthenticated().summary)
         });
         match refused {

@@ -6,7 +6,7 @@ use synod_api::errors::{self, DROPPED, NO_ROUTE};
 /// A test generates this from the route table: `OPENAPI=write cargo test -p synod-node openapi`.
 pub(crate) const OPENAPI: &str = include_str!("../openapi.json");
 
-/// Removed routes of the prototype, and what to do instead.
+/// Routes that do not exist, and what to do instead.
 pub(super) const REMOVED: [(&str, &str); 4] = [
     ("/mint-nft", MINT),
     ("/register", REGISTER),

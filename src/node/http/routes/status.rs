@@ -1,4 +1,4 @@
-//! `GET /status`, and the prototype's `/info` and `/wallet-info`: what this node knows about itself.
+//! `GET /status`, `/info` and `/wallet-info`: what this node knows about itself.
 
 use super::prelude::*;
 use crate::contract::gas::ELECTIONS_LOW;

@@ -28,7 +28,7 @@ use synod_wire::ballot::Domain;
 pub enum Callers {
     /// From this machine, but not from a page of somebody else: these are the node's names besides `localhost`.
     Here(Vec<String>),
-    /// From anywhere. Browsers add no `Authorization` by themselves, so foreign pages can do no more than strangers.
+    /// From anywhere. Browsers add no `Authorization` by themselves, so other sites' pages count as unauthenticated.
     Anywhere,
 }
 
@@ -37,7 +37,7 @@ pub enum Callers {
 pub struct Access {
     /// Where the API is reached from.
     pub from: Callers,
-    /// Whoever is there may write: a development chain's nodes on one's own machine.
+    /// Any client may write. This is for nodes on a development chain on the user's own machine.
     pub open: bool,
     /// The operator's.
     pub token: Option<TokenHash>,

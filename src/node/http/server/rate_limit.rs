@@ -43,7 +43,7 @@ impl Subject {
         Self::User(Sha256::digest(name).into())
     }
 
-    /// Whoever is at this address.
+    /// All clients at this address.
     pub(super) fn of(address: Option<IpAddr>) -> Self {
         address.map_or(Self::Others, |address| Self::Network(client_key(address)))
     }
@@ -271,7 +271,7 @@ mod tests {
         assert!(buckets.take(0, from(1)).is_ok());
         let many = |n: u32| Subject::of(Some(IpAddr::from(n.to_be_bytes())));
         for n in 0..2 * SUBJECTS_MAX as u32 {
-            // whoever has no place of its own shares one, which may be empty
+            // Clients without a bucket of their own share one, which may be empty.
             if let Ok(taken) = buckets.take(0, many(n)) {
                 buckets.done(taken);
             }

@@ -182,7 +182,7 @@ mod tests {
             made(&mut all, 999, BUSY, port(2), Topic::Other, 500),
             UNAUTHENTICATED_CLIENT_PER_S
         );
-        // another name is no other purse
+        // Another name does not get another budget.
         assert!(!all.spend(999, OTHER, port(1), Topic::Other, 1));
         assert!(all.spend(1_000, BUSY, port(1), Topic::Other, 1));
         assert!(

@@ -109,7 +109,7 @@ async fn tell(text: String) {
     aside(move || answer(&text)).await;
 }
 
-/// A terminal that was stopped, or a pipe that nobody reads, keeps whoever writes to it waiting: not a thread that the node in this process needs.
+/// A stopped terminal or an unread pipe blocks the writer, so this must not run on a thread that the node needs.
 async fn aside(write: impl FnOnce() + Send + 'static) {
     // it ends with the process at the latest, and then nobody reads
     let _ = spawn_blocking(write).await;

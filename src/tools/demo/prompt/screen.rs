@@ -57,7 +57,7 @@ fn above() -> MutexGuard<'static, Option<Above>> {
 pub(crate) struct Raised(());
 
 impl Raised {
-    /// The lines, for whoever prints them. One prompt at a time: the newest has them.
+    /// Returns the lines to print. Only the newest prompt receives them.
     pub(crate) fn new() -> (Self, Receiver<String>) {
         let (lines, printed) = sync_channel(WAITING_MAX);
         *above() = Some(Above { lines, lost: 0 });

@@ -35,7 +35,7 @@ pub(crate) enum Command {
         amount: Wh,
         terms: Terms,
     },
-    /// A word about an undecided trade.
+    /// A decision about an open trade.
     Say {
         id: TradeId,
         word: Decision,

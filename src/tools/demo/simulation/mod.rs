@@ -71,7 +71,7 @@ impl Simulated {
         })
     }
 
-    /// What a node of this world is told: whose evidence to let through. Never given for an agent that we did not make.
+    /// The options that make a node accept this simulator's evidence. They are never given for another agent.
     pub(crate) fn root(&self) -> String {
         hex::encode(self.world.root_certificate_sha256())
     }
@@ -298,7 +298,7 @@ pub(crate) async fn fund(
     Ok(())
 }
 
-/// Told once, upon Ctrl-C or SIGTERM.
+/// Completes once, on Ctrl-C or SIGTERM.
 pub(crate) fn stop_asked() -> anyhow::Result<tokio::sync::mpsc::Receiver<()>> {
     let mut int = signal(SignalKind::interrupt())?;
     let mut term = signal(SignalKind::terminate())?;

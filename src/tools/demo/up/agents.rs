@@ -43,7 +43,7 @@ impl Agents {
             false => Simulated::new(&seed, host)?,
         };
         let sockets = dir.join("agents");
-        // whoever opens a socket gets its keys
+        // Any process that can open a socket gets its keys.
         datadir::private_dir(&sockets)?;
         let instances = (1..=plan.nodes)
             .map(|node| {

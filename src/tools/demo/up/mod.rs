@@ -32,7 +32,7 @@ pub fn run(options: &Options<'_>) -> anyhow::Result<()> {
     let plan = Plan::from(options, &synod_command::variable)?;
     plan.variables.warn();
     let (dir, temporary) = flags::data_dir(options.data_dir)?;
-    // the children are told to die with the thread that made them: this one, which lives as long as the process
+    // The kernel kills the children when the thread that started them ends. This one lives as long as the process.
     let until = match temporary {
         Some(_) => " (deleted on exit; pass --data-dir DIR to keep it)",
         None => "",

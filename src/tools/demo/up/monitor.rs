@@ -17,7 +17,7 @@ use tokio::sync::{Mutex, Notify};
 const OTHERS_WITHIN: Duration = Duration::from_secs(10);
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
-/// Adopt whoever waits for it, then tell what happens, for ever.
+/// Adopts the nodes that wait for it, and then reports changes. It never returns.
 pub(super) async fn monitor(
     plan: &Plan,
     services: &Services,

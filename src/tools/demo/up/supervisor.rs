@@ -79,7 +79,7 @@ impl Supervisor {
         })
     }
 
-    /// How this node is. Its end is told once. Of one elsewhere nothing is known: it is taken to run.
+    /// Returns the node's state, and reports an exit only once. A node that another process started is assumed to be running.
     pub(crate) fn look(&mut self, number: u64) -> anyhow::Result<Liveness> {
         if self.nodes.is_empty() {
             return Ok(Liveness::Runs);

@@ -12,9 +12,9 @@ use tokio::sync::broadcast::error::TryRecvError;
 
 /// Between two looks while somebody listens: as often as the driver shows something new.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
-/// The same while nobody does, so that whoever comes back finds what he has missed.
+/// The same while no client is connected, so that one that returns finds what it has missed.
 const LOOK_SELDOM: Duration = Duration::from_millis(250);
-/// Trades that are told after one look; if more have changed, everybody begins anew.
+/// The most trades that one poll reports. If more have changed, every client starts again.
 const TRADES_MAX: u32 = 500;
 
 #[derive(Default)]
