@@ -76,7 +76,7 @@ impl<'a> Application<'a> {
             });
         // The simulated hosts keep their files in the folder from which they are called.
         if spec.provider == Kind::Simulator && !folder.path.join("simulator").exists() {
-            std::os::unix::fs::symlink("../../../simulator", folder.path.join("simulator"))?;
+            std::os::unix::fs::symlink("../../simulator", folder.path.join("simulator"))?;
         }
         let draft = Draft::new(site, app, spec, folder, cluster)?;
         Ok(Self {
