@@ -56,7 +56,7 @@ def environment() -> str:
     settings = {name: value for name, value in os.environ.items() if SETTINGS.match(name)}
     values = {name: file_digest(it) if os.path.isfile(it) else it for name, it in settings.items()}
     # Tests are skipped without these recordings, so a pass without them must not count for a clone that has them.
-    folders = [Path(settings.get(f"SYNOD_{it.upper()}", f"../shared/{it}")) for it in ("compat", "vectors")]
+    folders = [Path(settings.get(f"SYNOD_{it.upper()}", f"../shared/{it}")) for it in ("compat", "tools", "vectors")]
     recordings = sorted((it.name, it.stat().st_size) for folder in folders for it in folder.rglob("*") if it.is_file())
     return digest([toolchain(), values, recordings])
 

@@ -1,167 +1,156 @@
-"""Builds the shipped Dockerfiles outside the guest, where that is fast, and serves the images to its engine."""
+"""The images of the checks. A disposable host reaches no public registry, so it has stand-ins for the stock images."""
 
-import hashlib
-import json
+import contextlib
+import functools
 import re
 import shutil
-import threading
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+import subprocess
+import tempfile
+from collections.abc import Iterator
 from pathlib import Path
 
 from harness.tools import ROOT, SYNOD, run
-from programs import FOUNDRY
+from machine import IS_DISPOSABLE
 
-# QEMU maps this address to our loopback.
-REGISTRY = "10.0.2.2:5000"
-# Takes the place of a second optimised build. The program is linked dynamically, so its libraries come along.
+ENGINE = "docker:26.1-dind"
+PYTHON = "python:3.13-slim"
+# The registry of a disposable host. Its engines use it in place of Docker Hub.
+MIRROR = "198.18.0.1:5000"
+PREPARED = ROOT / "target/docker"
+NODE = PREPARED / "node"
+# Takes the place of a second optimised build. The program may be linked dynamically, so its libraries come along.
 CARGO = """#!/bin/sh -e
-install -D synod target/x86_64-unknown-linux-gnu/release/synod
-cp -r libraries /image
+install -D files/synod target/x86_64-unknown-linux-gnu/release/synod
+cp -r files /image
 """
-REDIS = """FROM with-redis
-COPY redis-entrypoint /usr/local/bin/docker-entrypoint.sh
+REDIS = """COPY redis-entrypoint /usr/local/bin/docker-entrypoint.sh
+RUN ln -s redis-check-rdb /usr/bin/redis-server
 WORKDIR /data
 VOLUME /data
 ENTRYPOINT ["docker-entrypoint.sh"]
 CMD ["redis-server"]
 """
-ENGINE = f"""FROM with-engine
-COPY engine-entrypoint /usr/local/bin/dockerd-entrypoint.sh
-RUN mkdir /etc/docker && echo '{{ "insecure-registries": ["{REGISTRY}"] }}' >/etc/docker/daemon.json
-ENV PATH=/usr/local/bin:/usr/bin:/usr/sbin
-VOLUME /var/lib/docker
-ENTRYPOINT ["dockerd-entrypoint.sh"]
-"""
-# The stock images that examples/shop names. They share one layer, so that the guest unpacks it only once.
-STOCK = {
-    "postgres": """COPY postgres-entrypoint /usr/local/bin/docker-entrypoint.sh
-RUN echo postgres:x:999:999::/:/bin/sh >/etc/passwd && echo postgres:x:999: >/etc/group
-RUN mkdir -p /var/lib/postgresql/data && chown 999:999 /var/lib/postgresql/data
-ENV PGDATA=/var/lib/postgresql/data PATH=/usr/local/bin:/usr/bin:/usr/lib/postgresql/17/bin
-VOLUME /var/lib/postgresql/data
-STOPSIGNAL SIGINT
-ENTRYPOINT ["docker-entrypoint.sh"]
-CMD ["postgres"]
-""",
-    "redis": REDIS.partition("\n")[2]
-    + "RUN sed -i 's| setpriv| /usr/bin/setpriv|' /usr/local/bin/docker-entrypoint.sh\n",
-    "nginx": """RUN echo nobody:x:101:101::/:/bin/sh >/etc/passwd && echo nogroup:x:101: >/etc/group
-RUN mkdir -p /etc/nginx /var/lib/nginx /var/log/nginx
-STOPSIGNAL SIGQUIT
-CMD ["/usr/sbin/nginx", "-g", "daemon off;"]
-""",
-}
-# The base image already has the one package that the example installs.
+# The stand-in for Python already has the one package that the examples install.
 PIP = """#!/bin/sh -e
 [ "$1 ${2%==*}" = "install psycopg2-binary" ]
 """
 
 
-class Images:
-    """Each method returns a reference with a digest. Only the base images are stand-ins."""
+def install_node() -> None:
+    """The signer is TypeScript, which the Node.js of Debian cannot run."""
+    if not (NODE / "bin/node").exists():
+        run("micromamba", "create", "--quiet", "--yes", f"--prefix={NODE}", "--channel=conda-forge", "nodejs=24")
 
-    def __init__(self, prepared: Path, node_image: Path, work: Path) -> None:
-        self._work = work
-        shutil.copytree(node_image, work / "registry/synod")
-        self._buildah("tag", self._buildah("pull", "--quiet", f"dir:{node_image}"), "synod")
-        self._extend("scratch", prepared / "python", "/", "python:3.13-slim")
-        self._extend("python:3.13-slim", prepared / "nodejs", "/usr/local", "node:24-alpine")
-        self._prepared = prepared
-        _serve(work / "registry")
 
-    def node(self) -> str:
-        return self._reference("synod")
+def libraries(program: Path | str) -> list[str]:
+    return re.findall(r"/\S+", subprocess.run(["ldd", program], capture_output=True, text=True, check=False).stdout)
 
-    def example(self, name: str) -> str:
-        return self._build(name, ROOT / "examples" / name)
 
-    def redis(self) -> str:
-        """Debian's Redis, laid out as in the stock image."""
-        self._extend("scratch", self._prepared / "redis", "/", "with-redis")
-        context = self._work / "redis"
-        context.mkdir()
+def build(name: str, context: Path, *flags: str) -> str:
+    run("docker", "build", "--quiet", f"--tag={name}", *flags, context)
+    return name
+
+
+@contextlib.contextmanager
+def _context(*programs: Path | str) -> Iterator[Path]:
+    """A build context. Its folder `files` has these programs of the machine, and their libraries."""
+    with tempfile.TemporaryDirectory() as folder:
+        (files := Path(folder, "files")).mkdir()
+        for path in {*map(str, programs), *(it for program in programs for it in libraries(program))}:
+            # The stand-ins have /lib as a link.
+            target = files / re.sub(r"^/(?=lib)", "/usr/", path).lstrip("/")
+            run("install", "-D", path, target)
+        yield Path(folder)
+
+
+def _extend(name: str, base: str, steps: str, *programs: Path | str, **scripts: str) -> str:
+    with _context(*programs) as context:
+        for script, text in scripts.items():
+            run("install", "-D", "/dev/stdin", context / "files/usr/local/bin" / script, stdin=text)
         shutil.copy(Path(__file__).with_name("redis-entrypoint"), context)
-        (context / "Dockerfile").write_text(REDIS)
-        return self._build("redis", context)
-
-    def engine(self, prepared: Path) -> str:
-        """Debian's Docker and Docker Compose, laid out as in Docker's dind image."""
-        self._extend("scratch", prepared / "engine", "/", "with-engine")
-        (self._work / "engine.Dockerfile").write_text(ENGINE)
-        return self._build("engine", Path(__file__).parent, f"--file={self._work}/engine.Dockerfile")
-
-    def shop(self, prepared: Path) -> dict[str, str]:
-        """The images of examples/shop, by the last part of their names."""
-        self._extend("scratch", prepared / "services", "/", "with-services")
-        found = {}
-        for name, steps in STOCK.items():
-            (file := self._work / f"{name}.Dockerfile").write_text(f"FROM with-services\n{steps}")
-            found[name] = self._build(f"shop/{name}", Path(__file__).parent, f"--file={file}")
-        run("install", "/dev/stdin", self._work / "pip", stdin=PIP)
-        self._extend("with-services", self._work / "pip", "/usr/bin/pip", "with-pip")
-        return found | {"shop": self._build("shop/shop", ROOT / "examples/shop", "--from=with-pip")}
-
-    def chain(self) -> str:
-        anvil = (FOUNDRY / "anvil").resolve()
-        self._extend("node:24-alpine", anvil, "/anvil/contracts/node_modules/.bin/anvil", "with-anvil")
-        flags = ["--target=chain", "--build-arg=NODE_IMAGE=with-anvil", f"--file={ROOT}/simulator/Dockerfile"]
-        return self._build("chain", ROOT, *flags)
-
-    def simulator(self) -> str:
-        context = self._work / "simulator"
-        (context / "libraries").mkdir(parents=True)
-        run("strip", SYNOD, "-o", context / "synod")
-        # The archive's static binary has none.
-        for library in re.findall(r"/\S+", run("ldd", SYNOD)):
-            run("cp", "--parents", library, context / "libraries")
-        run("install", "/dev/stdin", context / "cargo", stdin=CARGO)
-        self._extend("python:3.13-slim", context / "cargo", "/usr/bin/cargo", "with-cargo")
-        flags = ["--target=simulator", "--build-arg=RUST_IMAGE=with-cargo", f"--file={ROOT}/simulator/Dockerfile"]
-        return self._build("simulator", context, *flags)
-
-    def _buildah(self, *arguments: str | Path) -> str:
-        storage = [f"--root={self._work}/store", "--runroot=/run/buildah", "--storage-driver=vfs"]
-        return run("env", "BUILDAH_ISOLATION=chroot", "BUILDAH_FORMAT=docker", "buildah", *storage, *arguments)
-
-    def _extend(self, base: str, source: Path, target: str, name: str) -> None:
-        container = self._buildah("from", "--pull-never", base)
-        self._buildah("copy", container, source, target)
-        self._buildah("config", "--env=PATH=/usr/local/bin:/usr/bin", container)
-        self._buildah("commit", "--rm", container, name)
-
-    def _build(self, name: str, context: Path, *flags: str) -> str:
-        self._buildah("bud", "--pull-never", f"--tag={name}", *flags, context)
-        (self._work / "registry" / name).mkdir(parents=True, exist_ok=True)
-        self._buildah("push", "--disable-compression", name, f"dir:{self._work}/registry/{name}")
-        return self._reference(name)
-
-    def _reference(self, name: str) -> str:
-        manifest = (self._work / "registry" / name / "manifest.json").read_bytes()
-        return f"{REGISTRY}/{name}@sha256:{hashlib.sha256(manifest).hexdigest()}"
+        (context / "Dockerfile").write_text(f"FROM {base}\nCOPY files /\n{steps}")
+        return build(name, context)
 
 
-def _serve(folder: Path) -> None:
-    """The part of the OCI distribution API that a pull by digest needs."""
+def publish(image: str, name: str) -> str:
+    """Pushes the image to a disposable host's registry, and returns its reference with a digest."""
+    run("docker", "tag", image, f"{MIRROR}/{name}")
+    (digest,) = re.findall(r"digest: (\S+)", run("docker", "push", f"{MIRROR}/{name}"))
+    return f"{MIRROR}/{name.partition(':')[0]}@{digest}"
 
-    class Registry(BaseHTTPRequestHandler):
-        def do_GET(self) -> None:
-            match re.split("[/:]", self.path.strip("/")):
-                case ["v2"]:
-                    body, kind = b"{}", "application/json"
-                case ["v2", *name, "manifests", "sha256", _]:
-                    body = folder.joinpath(*name, "manifest.json").read_bytes()
-                    kind = json.loads(body)["mediaType"]
-                case ["v2", *name, "blobs", "sha256", digest]:
-                    body, kind = folder.joinpath(*name, digest).read_bytes(), "application/octet-stream"
-                case _:
-                    return self.send_error(404)
-            self.send_response(200)
-            self.send_header("Content-Type", kind)
-            self.send_header("Content-Length", str(len(body)))
-            self.end_headers()
-            self.wfile.write(body)
 
-        def log_message(self, format: str, *args: object) -> None:
-            pass
+def _make_stand_in(name: str) -> None:
+    match name:
+        case "redis:8.2":
+            programs = [f"/usr/bin/{it}" for it in ("redis-check-rdb", "redis-cli", "setpriv")]
+            # Otherwise the file would replace BusyBox, to which that name is a link.
+            base = _extend("without-setpriv", pull(PYTHON), "RUN rm /usr/bin/setpriv")
+            publish(_extend("stand-in", base, REDIS, *programs), f"library/{name}")
+        case "node:24-alpine":
+            steps = f"RUN ln -s {NODE}/bin/node /usr/local/bin/node"
+            publish(_extend("stand-in", pull(PYTHON), steps, NODE / "bin/node", "/usr/bin/bash"), f"library/{name}")
+        case _ if name == ENGINE:
+            publish(pull("docker:26.1-dind"), f"library/{name}")
 
-    threading.Thread(target=ThreadingHTTPServer(("127.0.0.1", 5000), Registry).serve_forever, daemon=True).start()
+
+@functools.cache
+def pull(name: str) -> str:
+    """Gets a stock image, so that `synod` can pin it."""
+    if IS_DISPOSABLE and subprocess.run(["docker", "pull", name], capture_output=True, check=False).returncode:
+        _make_stand_in(name)
+    run("docker", "pull", "--quiet", name)
+    return name
+
+
+@functools.cache
+def python_with_pip() -> str:
+    return _extend("python-with-pip", pull(PYTHON), "", pip=PIP) if IS_DISPOSABLE else pull(PYTHON)
+
+
+@functools.cache
+def example(name: str) -> str:
+    """Builds the Dockerfile of examples/NAME, and publishes the image."""
+    folder = ROOT / "examples" / name
+    text = (folder / "Dockerfile").read_text()
+    base = text.split()[1]
+    text = text.replace(base, python_with_pip() if base == PYTHON else pull(base), 1)
+    with tempfile.NamedTemporaryFile("w") as file:
+        print(text, file=file, flush=True)
+        return publish(build(name, folder, f"--file={file.name}"), f"examples/{name}")
+
+
+@contextlib.contextmanager
+def _with_synod() -> Iterator[Path]:
+    with _context() as context:
+        shutil.copy(SYNOD, context / "files/synod")
+        for library in libraries(SYNOD):
+            run("cp", "--parents", library, context / "files")
+        yield context
+
+
+@functools.cache
+def synod() -> str:
+    """The last stage of the shipped Dockerfile, with the binary under test."""
+    last_stage = (ROOT / "Dockerfile").read_text().rpartition("FROM scratch")[2]
+    with _with_synod() as context:
+        run("install", "-d", "-m700", context / "files/data")
+        first_stage = "FROM python:3.13-slim AS build\nCOPY files /image\nRUN chown 65532:65532 /image/data\n"
+        (context / "Dockerfile").write_text(f"{first_stage}FROM scratch{last_stage}")
+        return publish(build("synod", context), "synod")
+
+
+def chain() -> str:
+    anvil = (ROOT / "contracts/node_modules/.bin/anvil").resolve()
+    steps = f"RUN mkdir -p /anvil/contracts/node_modules/.bin && ln -s {anvil} /anvil/contracts/node_modules/.bin/anvil"
+    base = _extend("with-anvil", pull("node:24-alpine"), steps, anvil)
+    flags = ["--target=chain", f"--build-arg=NODE_IMAGE={base}", f"--file={ROOT}/simulator/Dockerfile"]
+    return build("chain", ROOT, *flags)
+
+
+def simulator() -> str:
+    base = _extend("with-cargo", pull(PYTHON), "", cargo=CARGO)
+    with _with_synod() as context:
+        # This builder would run the chain's stage too.
+        text = (ROOT / "simulator/Dockerfile").read_text()
+        (context / "Dockerfile").write_text(re.sub(r"(?s)FROM [^\n]* AS chain.*?(?=FROM)", "", text))
+        return build("simulator", context, f"--build-arg=RUST_IMAGE={base}")

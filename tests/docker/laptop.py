@@ -1,34 +1,28 @@
-"""compose.yaml: the chain, the simulator and the nodes all run in the guest."""
+"""compose.yaml: the chain, the simulator and the nodes all run in containers."""
 
 import functools
 import os
+from pathlib import Path
 
-from harness.tools import ROOT, Json
-from images import Images
-from machine import Machine, Project, eventually, report
+import images
+import machine
+from harness.tools import ROOT
+from machine import Project, eventually, report
 from probes import kv, request, serves, stays_out
 
 PORTS = [8081, 8082, 8083]
 MEMORY_LIMIT_MIB = 128
 RESOURCE_EXHAUSTED = 8
-# The default timers are too short for five programs under emulation.
-SLOW: Json = {
-    "environment": {"DS_HEARTBEAT_INTERVAL": "2", "DS_HEARTBEAT_TIMEOUT": "20", "DS_ELECTION_TIMEOUT": "10"},
-    "healthcheck": {"disable": True},
-}
-RARE_CHECKS = {"healthcheck": {"interval": "20s", "timeout": "2m"}}
 
 
 @functools.cache
-def _project(machine: Machine, images: Images) -> Project:
+def _project() -> Project:
     """Gives the images the names under which Docker Compose would build them."""
-    users = {images.chain(): "chain", images.simulator(): "simulator", images.node(): "node1 node2 node3"}
+    users = {images.chain(): "chain", images.simulator(): "simulator", images.synod(): "node1 node2 node3"}
     for image, services in users.items():
-        machine.shell(f"docker pull --quiet {image}; for it in {services}; do docker tag {image} laptop-$it; done")
+        machine.shell(f"for it in {services}; do docker tag {image} laptop-$it; done")
     report("the images of compose.yaml are loaded")
-    # Every node reads the contract at each block.
-    text = (ROOT / "compose.yaml").read_text().replace('"--block-time", "1"', '"--block-time", "3"')
-    return Project(machine, "laptop", text, {})
+    return Project("laptop", (ROOT / "compose.yaml").read_text(), {})
 
 
 def _all_serve(before: list[int]) -> list[int]:
@@ -40,9 +34,8 @@ def _has_key() -> bool:
     return bool(kv(8081, "range", key=b"kept")[1].get("kvs"))
 
 
-def cluster(machine: Machine, images: Images) -> None:
-    project = _project(machine, images)
-    project.override({f"node{n}": SLOW for n in (1, 2, 3)} | {"simulator": RARE_CHECKS})
+def cluster(_: Path) -> None:
+    project = _project()
     project.up()
     incarnations = _all_serve([0, 0, 0])
     eventually("a put succeeds", lambda: kv(8082, "put", key=b"kept", value=b"1")[0] == 200)
@@ -65,11 +58,11 @@ def cluster(machine: Machine, images: Images) -> None:
     project.remove()
 
 
-def memory(machine: Machine, images: Images) -> None:
+def memory(_: Path) -> None:
     """One node, whose default quota is larger than its container."""
-    project = _project(machine, images)
-    simulator = RARE_CHECKS | {"command": "up --no-nodes --nodes 1 --dev-chain 8546 --data-dir /world"}
-    project.override({"simulator": simulator, "node1": SLOW | {"mem_limit": f"{MEMORY_LIMIT_MIB}m"}})
+    project = _project()
+    simulator = {"command": "up --no-nodes --nodes 1 --dev-chain 8546 --data-dir /world"}
+    project.override({"simulator": simulator, "node1": {"mem_limit": f"{MEMORY_LIMIT_MIB}m"}})
     project.up("node1")
     eventually("the node accepts puts", lambda: kv(8081, "put", key=b"kept", value=b"1")[0] == 200)
     for stored_mib in range(MEMORY_LIMIT_MIB):

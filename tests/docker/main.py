@@ -1,78 +1,119 @@
 #!/usr/bin/env -S python3 -B
-"""Runs the compose files under a real Docker engine, in a Debian guest. CONTRIBUTING.md lists the checks.
+"""Runs compose files on a real Docker engine. README.md describes the checks.
 
-usage: main.py [laptop] [memory] [deployed] [examples] [redis] [shop] [adoption] [trial] [held] [simulated]
+usage: main.py [CHECK...]
 """
 
-import contextlib
+import importlib
+import os
 import shutil
 import subprocess
 import sys
-from collections.abc import Callable
+import tempfile
 from pathlib import Path
 
 sys.path.append(str(Path(__file__).resolve().parents[1] / "providers"))
 sys.path.append(str(Path(__file__).resolve().parents[1] / "support"))
 
-import apps
-import deployed
-import laptop
-import programs
-import simulated
-import whole
-from harness import tools
-from images import Images
-from machine import Machine, report
-from rehearsal import Site
+import images
+import machine
+from harness.tools import ROOT, SIMULATOR, SYNOD, run
 
-CHECKS: dict[str, Callable[[Site, Machine, Images], None]] = {
-    "laptop": lambda _, machine, images: laptop.cluster(machine, images),
-    "memory": lambda _, machine, images: laptop.memory(machine, images),
-    "deployed": deployed.node,
-    "examples": apps.both,
-    "redis": apps.redis,
-    "shop": whole.shop,
-    "adoption": whole.adoption,
-    "trial": whole.trial,
-    "held": whole.held,
-    "simulated": simulated.application,
+# The module and the function of each check. The function gets an empty folder.
+CHECKS = {
+    "failover": "journeys.failover",
+    "restore": "journeys.restore",
+    "trial": "whole.trial",
 }
-IMAGE = tools.ROOT / "target/image/layers"
-PREPARED = tools.ROOT / "target/docker/prepared"
-WORK = tools.ROOT / "target/docker/run"
+# These restart the engine, or change the firewall and files of the system.
+INVASIVE = {
+    "shop": "whole.shop",
+    "adoption": "whole.adoption",
+    "held": "whole.held",
+    "examples": "apps.both",
+    "redis": "apps.redis",
+    "laptop": "laptop.cluster",
+    "memory": "laptop.memory",
+    # It leaves the process in a mount namespace of its own, so it comes last.
+    "deployed": "deployed.node",
+}
+NEED_NODE = {"examples", "laptop", "memory", "deployed"}
+TOOLS = ROOT.parent / "shared/tools"
 
 
 def check(names: list[str]) -> None:
-    site, machine = Site("dstack", WORK), Machine(PREPARED, WORK)
-    images = Images(PREPARED, IMAGE, WORK)
-    machine.boot()
+    for name in names:
+        machine.report(f"=== {name}")
+        module, function = (CHECKS | INVASIVE)[name].split(".")
+        # The engine's image covers /tmp, and the name of a socket must be short.
+        folder = Path(tempfile.mkdtemp(prefix="synod-", dir="/var/tmp"))
+        try:
+            getattr(importlib.import_module(module), function)(folder)
+        except BaseException:
+            print(machine.logs(folder), file=sys.stderr, flush=True)
+            raise
+        shutil.rmtree(folder)
+    machine.report("passed")
+
+
+def on_test_host(names: list[str]) -> int:
+    """Starts a disposable host, and runs this script in it."""
+    cache = Path(os.environ.get("XDG_CACHE_HOME", Path.home() / ".cache"))
+    hosts = Path(os.environ.setdefault("BOXES", str(cache / "synod-ci/test-hosts")))
+    if not (hosts / "registry/docker/registry/v2/repositories/library/nginx").exists():
+        shutil.rmtree(hosts / "system", ignore_errors=True)
+        hosts.mkdir(parents=True, exist_ok=True)
+        run(TOOLS / "box", "make")
+        run(TOOLS / "box-images")
+    variables = {"SYNOD_BINARY": SYNOD, "SIMULATOR_BINARY": SIMULATOR, machine.DISPOSABLE: 1}
+    folders = {ROOT, SYNOD.parent, SIMULATOR.parent}
+    if NEED_NODE.intersection(names):
+        import programs
+        import yaml
+
+        programs.install()
+        images.install_node()
+        shutil.copytree(Path(yaml.__file__).parent, images.PREPARED / "python/yaml", dirs_exist_ok=True)
+        variables |= {"PYTHONPATH": images.PREPARED / "python", "PATH": f"/usr/sbin:/usr/bin:{images.NODE}/bin"}
+    box, name = TOOLS / "box", f"{ROOT.name}-{os.getpid()}"
     try:
-        for name in filter(names.__contains__, CHECKS):
-            report(f"=== {name}")
-            CHECKS[name](site, machine, images)
-    except Exception:
-        with contextlib.suppress(tools.CommandFailed):
-            print(machine.logs(), flush=True)
-        raise
-    report("passed")
+        run(box, "start", name, *sorted(folders))
+        words = ["env", *(f"{name}={it}" for name, it in variables.items()), "python3", "-B", Path(__file__).resolve()]
+        return subprocess.call([box, "run", name, *words, *names], stdin=subprocess.DEVNULL)
+    finally:
+        run(box, "remove", name)
 
 
-def main(names: list[str]) -> None:
-    if names[0] == "inside":
-        return check(names[1:])
-    if not set(names) <= CHECKS.keys():
-        sys.exit(__doc__)
-    if not IMAGE.exists():
-        sys.exit(f"{IMAGE} does not exist. Run scripts/image first.")
-    programs.install()
-    subprocess.run([Path(__file__).with_name("prepare"), PREPARED], check=True)
-    subprocess.run([Path(__file__).with_name("prepare-application"), whole.PREPARED], check=True)
-    shutil.rmtree(WORK, ignore_errors=True)
-    WORK.mkdir()
-    if tools.isolated(WORK, __file__, "inside", *names):
-        sys.exit(f"The guest's console and the other logs are in {WORK}.")
-    shutil.rmtree(WORK)
+def on_own_engine(names: list[str]) -> None:
+    for name in filter(INVASIVE.__contains__, names):
+        print(f"SKIPPED docker {name}: it needs a disposable host, and {TOOLS} is missing", flush=True)
+    if images.libraries(SYNOD):
+        # Docker's dind image has no glibc.
+        static = ["cargo", "rustc", "--locked", "--bin", "synod", "--", "-C", "target-feature=+crt-static"]
+        subprocess.run(static, cwd=ROOT, check=True)
+        assert not images.libraries(SYNOD), f"{SYNOD} is linked dynamically. Name a static binary in SYNOD_BINARY."
+    check([it for it in names if it in CHECKS])
+
+
+def has_engine() -> bool:
+    return subprocess.getstatusoutput("docker info && docker compose version")[0] == 0
+
+
+def main(typed: list[str]) -> None:
+    names = [it for it in CHECKS | INVASIVE if it in typed or not typed]
+    if not set(typed) <= set(names):
+        sys.exit(f"{__doc__}\nchecks: {' '.join(CHECKS | INVASIVE)}")
+    if not SYNOD.exists():
+        sys.exit(f"{SYNOD} does not exist. Run: cargo build --workspace --bins")
+    if machine.IS_DISPOSABLE:
+        check(names)
+    elif (TOOLS / "box").exists() and os.geteuid() == 0:
+        sys.exit(on_test_host(names))
+    elif has_engine():
+        on_own_engine(names)
+    else:
+        print("SKIPPED docker: this machine has no Docker engine, and cannot start a test host")
 
 
 if __name__ == "__main__":
-    main(sys.argv[1:] or list(CHECKS))
+    main(sys.argv[1:])

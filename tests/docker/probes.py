@@ -1,6 +1,7 @@
-"""Requests to the containers, through the ports that the machine forwards."""
+"""Requests to the containers."""
 
 import base64
+import contextlib
 import json
 import socket
 from http.client import HTTPConnection, HTTPException
@@ -23,10 +24,19 @@ def request(port: int, path: str, body: object = None) -> tuple[int, Any]:
         connection.close()
 
 
-def increment(port: int) -> int | None:
+def fetch(address: str, port: int, path: str = "/", body: str | None = None) -> str | None:
+    """The text of a successful answer to a GET, or to a POST if there is a body."""
+    with contextlib.suppress(OSError, HTTPException), contextlib.closing(HTTPConnection(address, port, 30)) as it:
+        it.request("GET" if body is None else "POST", path, body)
+        response = it.getresponse()
+        return response.read().decode().strip() if response.status == 200 else None
+    return None
+
+
+def increment(port: int, address: str = "127.0.0.1") -> int | None:
     """The count that Redis acknowledges, if it does."""
     try:
-        with socket.create_connection(("127.0.0.1", port), timeout=60) as connection:
+        with socket.create_connection((address, port), timeout=60) as connection:
             connection.sendall(b"INCR count\r\n")
             reply = connection.makefile("rb").readline()
     except OSError:

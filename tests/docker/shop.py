@@ -4,6 +4,7 @@ import contextlib
 import json
 import re
 import socket
+import sys
 import threading
 import time
 from collections.abc import Callable
@@ -11,9 +12,11 @@ from http.client import HTTPException, HTTPResponse
 from pathlib import Path
 from typing import Any
 
-from copies import LEASE_S, Copy, Stage
-from harness.tools import ROOT
-from machine import TIMEOUT_S, eventually, report
+import images
+import machine
+from copies import Copy, Stage
+from harness.tools import ROOT, running
+from machine import eventually, report
 
 PORT = 8000
 VOLUMES = "/synod/data/synod-application/volumes"
@@ -44,21 +47,27 @@ def ask(method: str, path: str, body: str = "") -> tuple[list[str], str | None]:
 
 
 class Shop:
-    def __init__(self, stage: Stage, images: dict[str, str], engine: str) -> None:
-        text = (ROOT / "examples/shop/compose.yaml").read_text() + f"  engine: {engine}\n"
-        text = re.sub(r"image: (?:\S+/)?(\w+):\S+", lambda it: f"image: {images[it[1]]}", text)
-        # Each run of a health check takes the emulated processor several seconds.
-        manifest = stage.protect("shop", text.replace("start_interval: 2s", "start_interval: 10s"))
-        self._stage, self._machine, self._python = stage, stage.machine, images["shop"]
-        self.holder, self.standby = (Copy(stage, it, manifest, {"POSTGRES_PASSWORD": PASSWORD}) for it in (1, 2))
+    def __init__(self, stage: Stage) -> None:
+        text = (ROOT / "examples/shop/compose.yaml").read_text()
+        for image in ("nginx:1.28", "postgres:17", "redis:8.2"):
+            images.pull(image)
+        text = text.replace("registry.example/shop:1", images.example("shop")).replace("redis:8", "redis:8.2")
+        manifest = stage.protect("shop", text)
+        self._stage = stage
+        self.holder, self.standby = (Copy(stage, it, manifest, POSTGRES_PASSWORD=PASSWORD) for it in (1, 2))
         self._acknowledged: list[str] = []
         # The copies that have accepted each connection.
         self._accepted: list[list[str]] = []
         self._is_done = threading.Event()
 
     def run(self) -> None:
-        self.start_late_and_lose_power()
+        self.start_late_and_reboot()
         self.start_again()
+        gateway = [sys.executable, Path(__file__).with_name("first_to_accept.py"), PORT]
+        with running([*gateway, self.standby.address, self.holder.address]):
+            self.take_orders_through_faults()
+
+    def take_orders_through_faults(self) -> None:
         self.add_standby_and_customer()
         self.kill_guard()
         for service in ("db", "queue", "web", "worker", "proxy"):
@@ -69,17 +78,17 @@ class Shop:
         self.fail_over("a stop", self.stop_and_start)
         self.finish()
 
-    def start_late_and_lose_power(self) -> None:
-        copy, machine = self.holder, self._machine
+    def start_late_and_reboot(self) -> None:
+        copy = self.holder
         with self._stage.cut_off():
             copy.up()
             eventually("guard has waited in vain", lambda: machine.inspect(copy.container)["RestartCount"])
         eventually("the first start has begun", lambda: "db is creating" in copy.health())
-        probe = f"if [ -s {VOLUMES}/db/PG_VERSION ]; then touch {VOLUMES}/db/half; sync {VOLUMES}/db; echo found; fi"
-        eventually("the cluster has half a database", lambda: copy.shell(probe))
+        # The signal keeps the first start from ending before the reboot.
+        wait = f"until [ -s {VOLUMES}/db/PG_VERSION ]; do sleep 0.02; done; docker kill --signal=STOP shop-db-1"
+        copy.shell(f"{wait}; touch {VOLUMES}/db/half; sync {VOLUMES}/db")
         assert "db is creating" in copy.health()
-        machine.cut_power()
-        machine.boot()
+        machine.reboot()
 
     def start_again(self) -> None:
         copy = self.holder
@@ -89,7 +98,7 @@ class Shop:
         eventually("the database is complete", lambda: (it := copy.health()) and "db is creating" not in it)
         commits, seconds = copy.metric("commits_total"), time.monotonic() - began
         report(f"PostgreSQL's first start took {commits:.0f} commits in {seconds:.0f} s")
-        # Guard also commits once a second in the background, and emulation stretches this start to minutes.
+        # Guard also commits once a second in the background.
         assert commits - seconds < FIRST_START_COMMITS_MAX
         copy.awaits("serving")
         assert copy.shell(f"cd {VOLUMES}; test ! -e db/half; stat -c %u uploads uploads/*") == "1000\n1000"
@@ -97,17 +106,13 @@ class Shop:
 
     def add_standby_and_customer(self) -> None:
         self.standby.up()
-        self._machine.write("/srv/gateway.py", Path(__file__).with_name("first_to_accept.py").read_text())
-        options = "--detach --name=gateway --network=host --volume=/srv/gateway.py:/gateway.py"
-        addresses = f"{self.standby.address} {self.holder.address}"
-        self._machine.shell(f"docker run {options} {self._python} python3 /gateway.py {PORT} {addresses}")
         assert eventually("the image's file is served", lambda: ask("GET", "/uploads/welcome")[1]) == "Welcome\n"
         assert re.fullmatch(r"[0-9a-f]{40}\.gateway\.example", eventually("the shop answers", self._state)["domain"])
         threading.Thread(target=self._order, daemon=True).start()
         self._settle(0)
 
     def _order(self) -> None:
-        while not self._is_done.wait(2):
+        while not self._is_done.wait(0.3):
             name = f"order{len(self._accepted)}"
             accepted, answer = ask("POST", f"/orders/{name}", name)
             self._accepted.append(accepted)
@@ -146,7 +151,7 @@ class Shop:
         since = len(self._accepted) + 1
         self.holder, self.standby = self.standby, self.holder
         self.holder.awaits("serving")
-        report(f"the failover after {what} took {time.monotonic() - began:.0f} s, with a lease of {LEASE_S} s")
+        report(f"the failover after {what} took {time.monotonic() - began:.0f} s")
         return since
 
     def fail_over(self, what: str, fault: Callable[[], object]) -> None:
@@ -156,16 +161,15 @@ class Shop:
 
     def kill_guard(self) -> None:
         began = time.monotonic()
-        self._machine.shell(f"kill -9 {self.holder.pid()}")
+        machine.shell(f"kill -9 {self.holder.pid()}")
         # Docker restarts this copy before its lease ends, and either copy could then take the next one.
         with self._stage.cut_off(self.holder):
             since = self._change_roles("a kill of guard", began)
         self._settle(since)
 
     def stop_and_start(self) -> None:
-        # Under emulation, the services can take longer to stop than the file allows.
-        self.holder.project.compose(f"stop --timeout={TIMEOUT_S}")
-        assert self._machine.inspect(self.holder.container)["State"]["ExitCode"] == 0
+        self.holder.project.compose("stop")
+        assert machine.inspect(self.holder.container)["State"]["ExitCode"] == 0
         self.holder.up()
 
     def _await_freeze(self, idle: socket.socket) -> None:
@@ -198,6 +202,5 @@ class Shop:
         # Each of the five containers has one writable layer, and the earlier runs have left none.
         assert self.holder.shell("ls /var/lib/docker/synod/engine/overlay2 | grep -c init") == "5"
         report(f"{len(self._acknowledged)} of {len(self._accepted)} orders were acknowledged, and none is lost")
-        self._machine.shell("docker rm --force gateway")
         for copy in (self.standby, self.holder):
             copy.project.remove()

@@ -1,43 +1,110 @@
-"""`synod deploy` runs in the guest on the simulator, whose hosts give the application's file to the guest's Docker."""
+"""An application that `synod deploy` runs on the simulator, whose hosts give its file to this machine's Docker."""
 
+import contextlib
 import json
+import subprocess
+import time
+from collections.abc import Iterator
+from pathlib import Path
 
-import copies
-from harness.tools import SYNOD, run, toml
-from images import Images
-from machine import TIMEOUT_S, Machine, eventually, report
-from probes import increment
-from rehearsal import Site
-from whole import REDIS, built
+import images
+import machine
+from harness.tools import SYNOD, Json, free_ports, run, running, toml
+from machine import TIMEOUT_S, eventually, report
+from probes import fetch
 
-FOLDER = "/srv/simulated"
-
-
-def application(site: Site, machine: Machine, images: Images) -> None:
-    run("strip", SYNOD, "-o", site.folder / "stripped")
-    machine.upload(site.folder / "stripped", "/srv/synod")
-    services, engine = built(images)
-    deploy(machine, services["redis"], engine)
+NAME = "web"
 
 
-def deploy(machine: Machine, image: str, engine: str) -> None:
-    table = {"compose": "compose.yaml", "hosts": [1], "bucket": "bucket", "guard": f"--lease={copies.LEASE_S}s"}
-    file = {"name": "synod", "provider": "simulator", "delay": "5s", "node.1": {"host": "1"}, "app.counter": table}
-    machine.write(f"{FOLDER}/deploy.toml", toml(file))
-    machine.write(f"{FOLDER}/compose.yaml", REDIS.format(image=image, engine=engine).replace("own-tls", "tls"))
+class Deployment:
+    """One node, and the application `web`. Tests write its files to `folder`, and may edit `table`."""
 
-    def synod(words: str) -> str:
-        return machine.shell(f"cd {FOLDER}; /srv/synod {words}")
+    def __init__(self, folder: Path, copies: int) -> None:
+        self.folder, self._port = folder, free_ports(20)
+        # The copies reach this port of the machine's loopback, and the simulator does not use it.
+        self.spare_port = self._port + 9
+        self.table: Json = {"compose": "compose.yaml", "bucket": "bucket", "quota": "256MiB"}
+        self.table |= {f"host.{it}": {"host": str(it)} for it in range(1, copies + 1)}
 
-    synod(f"deploy --yes --timeout={TIMEOUT_S}s")
-    report("synod deploy has started the application")
-    proxy = synod("connect counter >connect.log 2>&1 </dev/null & echo $!")
-    assert eventually("Redis answers through the proxy", lambda: increment(6379)) == 1
-    number = int(synod("app snapshot counter").split()[-1])
-    assert increment(6379) == 2
-    synod(f"app restore counter {number} --yes")
-    assert eventually("the snapshot is back", lambda: increment(6379)) == 2
-    assert [it["state"] for it in json.loads(synod("app status counter --json")).values()] == ["serving"]
-    machine.shell(f"kill {proxy}")
-    synod("deploy --stop")
-    assert not machine.shell("docker ps --all --quiet --filter=name=synod-counter")
+    def write(self, files: dict[str, str]) -> None:
+        for name, text in files.items():
+            (self.folder / name).parent.mkdir(parents=True, exist_ok=True)
+            (self.folder / name).write_text(text)
+
+    def command(self, *words: object) -> list[str]:
+        return ["env", f"--chdir={self.folder}", str(SYNOD), *map(str, words)]
+
+    def synod(self, *words: object, code: int = 0, with_errors: bool = False) -> str:
+        return run(*self.command(*words), code=code, with_errors=with_errors)
+
+    def deploy(self, *flags: str, code: int = 0) -> str:
+        """Creates or upgrades everything, and returns the output."""
+        file = {"name": self.folder.name.lower().replace("_", "0"), "provider": "simulator", "delay": "1s"}
+        file |= {"port": self._port, "node.1": {"host": "1"}, f"app.{NAME}": self.table}
+        self.write({"deploy.toml": toml(file)})
+        flags = flags if any(it.startswith("--timeout") for it in flags) else (f"--timeout={TIMEOUT_S}s", *flags)
+        output = self.synod("deploy", "--yes", *flags, code=code, with_errors=True)
+        report(f"synod deploy has exited with code {code}")
+        return output
+
+    def status(self) -> dict[str, Json]:
+        """What `synod app status` says about each copy, by its name."""
+        done = subprocess.run(self.command("app", "status", NAME, "--json"), capture_output=True, check=False)
+        return dict(json.loads(done.stdout or "{}"))
+
+    def copy_that_is(self, state: str) -> str:
+        """Waits for a copy in that state, and returns its name."""
+
+        def find() -> str | None:
+            return next((name for name, it in self.status().items() if it["state"] == state), None)
+
+        return eventually(f"a copy is {state}", find)
+
+    def container(self, copy: str, service: str = "application") -> str:
+        """Guard's container."""
+        (machine_folder,) = (self.folder / "deploy/simulator/vms").glob(f"{copy}-*")
+        return f"{machine_folder.name}-{service}-1"
+
+    def docker(self, copy: str, *words: str) -> str:
+        """Runs a command on the copy's private engine."""
+        return run("docker", "exec", self.container(copy), "docker", "--host=unix:///run/synod/engine.sock", *words)
+
+    def address(self, copy: str) -> str:
+        """Where the copy has its published ports, as a gateway would reach them."""
+        (network,) = machine.inspect(self.container(copy, "network"))["NetworkSettings"]["Networks"].values()
+        return str(network["IPAddress"])
+
+    @contextlib.contextmanager
+    def connected(self) -> Iterator[int]:
+        """Runs `synod connect`, and yields its port."""
+        port = free_ports(1)
+        command = self.command("connect", NAME, f"--listen={port}")
+        with (self.folder / "connect.log").open("w") as log, running(command, stdout=log, stderr=log):
+            yield port
+
+    def fail_over(self, port: int, path: str = "/") -> str:
+        """Kills the serving copy, and returns the standby's first answer."""
+        holder, address = self.copy_that_is("serving"), self.address(self.copy_that_is("standby"))
+        assert fetch(address, port, path) is None
+        began = time.monotonic()
+        run("docker", "kill", self.container(holder))
+        answer = eventually("the standby answers", lambda: fetch(address, port, path))
+        report(f"the failover took {time.monotonic() - began:.1f} s")
+        return answer
+
+    def remove(self) -> None:
+        copies = [it.parent.name for it in self.folder.rglob("compose.json")]
+        if (self.folder / "deploy").exists():
+            self.synod("deploy", "--stop")
+        for copy in copies:
+            run("docker", "compose", f"--project-name={copy}", "down", "--volumes")
+
+
+@contextlib.contextmanager
+def deployment(folder: Path, *stock_images: str, copies: int = 2) -> Iterator[Deployment]:
+    for image in (images.ENGINE, *stock_images):
+        images.pull(image)
+    with contextlib.ExitStack() as stack:
+        it = Deployment(folder, copies)
+        stack.callback(it.remove)
+        yield it

@@ -22,7 +22,7 @@ SOCKET = "/run/synod/engine.sock"
 FILE = Path("/run/synod/compose.yaml")
 HERE = Path(__file__).parent
 CLONE_NEWNET = 0x40000000
-POSTGRES = str(HERE.parents[1] / "docker/postgres-entrypoint")
+POSTGRES = str(HERE / "postgres-entrypoint")
 # The entrypoint, the command and the stop signal of each image, by its name.
 IMAGES = {
     "postgres": ([POSTGRES], ["postgres"], signal.SIGINT),
