@@ -2,7 +2,7 @@
 //! supplies what is readable of its own files, because its peers may be waiting too.
 
 use super::entries::Entries;
-use super::snapshot::SnapshotRepair;
+use super::snapshot::{Origin, SnapshotRepair};
 use crate::fencing::{Peer, Refusal};
 use crate::format::audit::{Audit, Finding};
 use crate::format::repair::SourceStatus;
@@ -106,8 +106,8 @@ impl PendingRepair {
         *lock(&self.members) = others.map(listed).collect();
     }
 
-    /// Stops waiting for other voters, because the owner says that they are lost. The node then takes a snapshot
-    /// without their confirmation, or sets its files aside. Returns false if it waits for none.
+    /// Stops waiting for other voters, because the owner says that they are lost. The node then sets its files aside,
+    /// or takes an unconfirmed snapshot if the cluster needs its entries. Returns false if it waits for none.
     pub fn abandon(&self) -> bool {
         let waits = match self.obstacle() {
             Some(RepairObstacle::SilentVoters(_) | RepairObstacle::UnconfirmedSnapshot) => true,
@@ -194,7 +194,11 @@ impl PendingRepair {
                 .collect();
             let mut sources = Sources::new(transport, members);
             let is_abandoned = attempts.keep_failing() && self.is_abandoned.load(Ordering::Relaxed);
-            let replacing = self.replace_files(segments, &gaps, &mut sources, is_abandoned);
+            let needs = match is_abandoned && !self.is_dispensable(&attempts) {
+                true => Origin::OneVoter,
+                false => Origin::Confirmed,
+            };
+            let replacing = self.replace_files(segments, &gaps, &mut sources, needs);
             let is_unconfirmed = match replacing.await {
                 Ok(Outcome::Progress) => {
                     (attempts, *lock(&self.obstacle)) = (Attempts::default(), None);
@@ -237,13 +241,13 @@ impl PendingRepair {
             || answers.meets_every_majority && answers.longest >= self.entries.committed()
     }
 
-    /// With `is_abandoned`, another snapshot needs no confirmation.
+    /// `needs` says who must vouch for another snapshot than this node's own.
     async fn replace_files(
         self: &Arc<Self>,
         segments: Vec<DamagedSegment>,
         gaps: &[Range<u64>],
         sources: &mut Sources<'_>,
-        is_abandoned: bool,
+        needs: Origin,
     ) -> io::Result<Outcome> {
         let mut has_progressed = self.snapshot.restore(sources).await?;
         for mut segment in segments {
@@ -262,8 +266,8 @@ impl PendingRepair {
             return Ok(Outcome::Progress);
         }
         match self.snapshot.find_other(sources, gaps).await {
-            Some((_, false)) if !is_abandoned => Ok(Outcome::Unconfirmed),
-            Some((id, _)) if self.snapshot.take_other(sources, id).await? => {
+            Some((_, origin)) if origin < needs => Ok(Outcome::Unconfirmed),
+            Some((id, origin)) if self.snapshot.take_other(sources, id, origin).await? => {
                 self.purge(gaps.to_vec()).await.map(|_| Outcome::Progress)
             }
             Some(_) | None => Ok(Outcome::Nothing),

@@ -25,11 +25,15 @@ pub(super) struct SnapshotRepair {
     refused: Mutex<Vec<Hash>>,
 }
 
-/// Who vouches for a copy.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Origin {
+/// Who vouches for a copy, from the least to the most trusted.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Origin {
+    /// The voter that has supplied it, which could have forged it.
+    OneVoter,
+    /// More than half of the other voters.
+    Confirmed,
+    /// This node has recorded its hash.
     Own,
-    Peers,
 }
 
 impl SnapshotRepair {
@@ -60,7 +64,8 @@ impl SnapshotRepair {
         let (repair, own) = (Arc::clone(self), Arc::clone(&damaged));
         let adopt = move |copy| repair.adopt(copy, Origin::Own);
         for hash in damaged.hashes().into_iter().filter(|it| self.may_fit(it)) {
-            let fetching = sources.fetch_snapshot(&self.snapshots, hash, adopt.clone());
+            let wanted = (hash, damaged.recorded_len(hash));
+            let fetching = sources.fetch_snapshot(&self.snapshots, wanted, adopt.clone());
             if fetching.await? {
                 return Ok(true);
             }
@@ -76,12 +81,12 @@ impl SnapshotRepair {
         Ok(false)
     }
 
-    /// A peer's snapshot that could make up for the damaged one and for these gaps, and whether it is confirmed.
+    /// A peer's snapshot that could make up for the damaged one and for these gaps.
     pub(super) async fn find_other(
         &self,
         sources: &mut Sources<'_>,
         gaps: &[Range<u64>],
-    ) -> Option<(SnapshotId, bool)> {
+    ) -> Option<(SnapshotId, Origin)> {
         let gap_end = gaps.last().map_or(0, |it| it.end);
         if !self.is_needed() && gap_end <= self.covered() {
             return None;
@@ -89,7 +94,10 @@ impl SnapshotRepair {
         // The last entry of a gap may be intact, and lack only the chain hash before it.
         let needed = (self.entries.purged().max(self.covered() + 1)).max(gap_end.saturating_sub(1));
         let fits = |it: &SnapshotId| it.index >= needed && self.may_fit(&it.hash);
-        sources.find_snapshot(fits).await
+        Some(match sources.find_snapshot(fits).await? {
+            (id, true) => (id, Origin::Confirmed),
+            (id, false) => (id, Origin::OneVoter),
+        })
     }
 
     /// Returns whether this snapshot of a peer has replaced the node's own.
@@ -97,14 +105,15 @@ impl SnapshotRepair {
         self: &Arc<Self>,
         sources: &mut Sources<'_>,
         id: SnapshotId,
+        origin: Origin,
     ) -> io::Result<bool> {
         let repair = Arc::clone(self);
         let adopt = move |mut copy: Partial| {
             copy.id.index = id.index;
-            repair.adopt(copy, Origin::Peers)
+            repair.adopt(copy, origin)
         };
         sources
-            .fetch_snapshot(&self.snapshots, id.hash, adopt)
+            .fetch_snapshot(&self.snapshots, (id.hash, Some(id.len)), adopt)
             .await
     }
 
@@ -134,25 +143,40 @@ impl SnapshotRepair {
         let Some(last) = header.last.filter(|_| id.index >= self.entries.purged()) else {
             return Ok(false);
         };
-        if origin == Origin::Peers {
+        let level = decoded.state.log.level;
+        if origin != Origin::Own {
             if id != copy.id || decoded.check().is_err() {
                 return Ok(false);
             }
-            match &*self.entries {
-                Entries::InPlace(log) if !log.continues((last, header.chain))? => return Ok(false),
-                Entries::InPlace(log) => log.prepare_for(last, decoded.state.log.level)?,
-                // Nothing shows that the damaged snapshot is the older one.
-                Entries::SetAside(set, _) if self.snapshots.damaged().is_some() => {
-                    quarantine::keep(self.snapshots.folder(), *set, is_snapshot_file)?;
+            if let Entries::InPlace(log) = &*self.entries {
+                if !log.continues((last, header.chain))? {
+                    return Ok(false);
                 }
-                Entries::SetAside(..) => {}
+                log.prepare_for(last, level)?;
             }
             // This node may never have applied the entries before the snapshot.
             self.snapshots.leaves.miss(id.index)?;
             tracing::info!(index = id.index, "continuing from a peer's snapshot");
         }
+        self.keep_replaced(origin)?;
         copy.id = id;
         self.snapshots.adopt_copy(copy.finish(header)?)?;
         Ok(true)
+    }
+
+    /// Sets the node's own snapshot aside, unless its replacement is known to be as good.
+    fn keep_replaced(&self, origin: Origin) -> io::Result<()> {
+        let folder = self.snapshots.folder();
+        let set = match (&*self.entries, origin) {
+            (Entries::InPlace(_), Origin::OneVoter) => quarantine::unused_set(folder)?,
+            (Entries::SetAside(set, _), Origin::OneVoter) => *set,
+            // Without the manifest, nothing shows that the damaged snapshot is not the newer one.
+            (Entries::SetAside(set, _), _) if self.snapshots.damaged().is_some() => *set,
+            (_, Origin::Confirmed | Origin::Own) => return Ok(()),
+        };
+        if origin == Origin::OneVoter {
+            set.mark_unconfirmed(folder)?;
+        }
+        quarantine::keep(folder, set, is_snapshot_file)
     }
 }

@@ -69,7 +69,7 @@ impl Log {
     pub fn stale_by_damage(&self) -> Option<LogPosition> {
         let may_vote = self.0.out.store.level_at_start() >= FeatureLevel::V6;
         match self.0.repair.doubt.get().filter(|_| may_vote)? {
-            Doubt::Restored => None,
+            Doubt::Restored | Doubt::Unconfirmed => None,
             Doubt::Damaged(committed) => Some(LogPosition {
                 raft_term: committed.map_or(0, |it| it.term),
                 index: log_index(*committed),
@@ -83,8 +83,10 @@ impl Log {
 
     /// Whether damage may have cost this log entries, and the node has not caught up since.
     pub(super) fn is_refilling(&self) -> bool {
-        matches!(self.0.repair.doubt.get(), Some(Doubt::Damaged(_)))
-            && self.0.out.fence.read(|it| it.mute != Mute::Unmuted)
+        matches!(
+            self.0.repair.doubt.get(),
+            Some(Doubt::Damaged(_) | Doubt::Unconfirmed)
+        ) && self.0.out.fence.read(|it| it.mute != Mute::Unmuted)
     }
 
     /// The last damage that was repaired in place, and the time since then.

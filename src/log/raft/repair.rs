@@ -191,7 +191,7 @@ impl Inner {
         if let Some(hash) = snapshot {
             let snapshots = Arc::clone(&self.out.snapshots);
             let replace = move |copy| snapshots.replace_damaged(copy).map(|()| true);
-            let fetching = sources.fetch_snapshot(&self.out.snapshots, hash, replace);
+            let fetching = sources.fetch_snapshot(&self.out.snapshots, (hash, None), replace);
             remaining.has_snapshot = !fetching.await?;
         }
         Ok(())

@@ -29,6 +29,12 @@ impl DamagedSnapshot {
         self.hashes.iter().copied().chain(missing).collect()
     }
 
+    /// The length of the snapshot with this hash, if the checksums record it.
+    pub(crate) fn recorded_len(&self, hash: Hash) -> Option<u64> {
+        let (id, _) = self.checksums.as_ref()?;
+        (id.hash == hash).then_some(id.len)
+    }
+
     /// The hashes and lengths with which a rebuild may succeed. The checksums can be those of an earlier snapshot.
     pub(crate) fn ids(&self) -> io::Result<Vec<SnapshotId>> {
         let mut ids = Vec::from_iter(self.checksums.as_ref().map(|(id, _)| *id));

@@ -19,6 +19,8 @@ pub(crate) const KEPT_PREFIX: &str = "damaged.";
 const LAST_COPY: &str = "keep";
 /// The last entry that the set's files show to be committed, in postcard.
 const COMMITTED: &str = "committed";
+/// A set with a file of this name has the snapshot that an unconfirmed one has replaced.
+const UNCONFIRMED: &str = "unconfirmed";
 /// With a term after it, the name of an empty file. The sets from before that recovery have their [`LAST_COPY`].
 const RECOVERED_PREFIX: &str = "recovered.";
 const MARKER_PREFIX: &str = "repair.";
@@ -50,6 +52,12 @@ impl KeptSet {
         file.put(0, &extend(Vec::new(), &id))?;
         file.sync()?;
         folder.sync()
+    }
+
+    /// Makes the node count as a lost disk that only a recovery lets vote, until it has caught up.
+    pub(crate) fn mark_unconfirmed(self, folder: &dyn Folder) -> io::Result<()> {
+        folder.open(&(self.prefix() + UNCONFIRMED))?.sync()?;
+        mark_as_lost(folder)
     }
 
     /// The copy is durable. After an error it must not be used, because the next start may make it again.
@@ -105,6 +113,8 @@ pub(crate) enum Doubt {
     Restored,
     /// It was damaged, and this is the last entry that it knew to be committed. The log may no longer have that.
     Damaged(Option<LogId>),
+    /// It continues from a snapshot for which only one voter has vouched.
+    Unconfirmed,
 }
 
 /// `None` unless the directory has a [`RESTORED_MARKER`].
@@ -122,6 +132,9 @@ pub(crate) fn doubt(folder: &dyn Folder) -> io::Result<Option<Doubt>> {
     let mut committed = None;
     for set in all_sets(folder)? {
         if read(&(set.prefix() + LAST_COPY))?.is_none() {
+            if read(&(set.prefix() + UNCONFIRMED))?.is_some() {
+                return Ok(Some(Doubt::Unconfirmed));
+            }
             let bytes = read(&(set.prefix() + COMMITTED))?.unwrap_or_default();
             committed = committed.max(postcard::from_bytes(&bytes).unwrap_or(None));
         }
@@ -164,11 +177,16 @@ fn begun(folder: &dyn Folder) -> io::Result<Option<KeptSet>> {
     }))
 }
 
-fn begin(folder: &dyn Folder, reason: &str) -> io::Result<KeptSet> {
+pub(crate) fn unused_set(folder: &dyn Folder) -> io::Result<KeptSet> {
     let mut set = KeptSet(1);
     for (used, _) in kept_files(folder)? {
         set.0 += u64::from(used == set);
     }
+    Ok(set)
+}
+
+fn begin(folder: &dyn Folder, reason: &str) -> io::Result<KeptSet> {
+    let set = unused_set(folder)?;
     request(folder, reason)?;
     folder.rename(REQUESTED, &set.moving())?;
     folder.sync()?;

@@ -71,7 +71,7 @@ fn a_node_whose_snapshot_nobody_has_takes_a_newer_one() {
 /// Only the leader has the last writes, and only the lagging node has an intact snapshot.
 #[test]
 #[ignore = ".ci/full soak"]
-fn a_snapshot_that_one_peer_alone_has_needs_the_owner_and_saves_the_entries() {
+fn a_snapshot_that_one_peer_alone_has_saves_the_entries_in_a_recorded_recovery() {
     passes(compacting(Config::shipped()), async |world| {
         let [leader, emptied, lagging] = world.by_role().try_into().unwrap();
         world.compact_logs().await;
@@ -86,8 +86,13 @@ fn a_snapshot_that_one_peer_alone_has_needs_the_owner_and_saves_the_entries() {
         sleep_ms(20_000).await;
         let (_, repair) = world.repairing.borrow()[&(leader, Incarnation(2))].clone();
         assert!(repair.obstacle() == Some(RepairObstacle::UnconfirmedSnapshot));
+        assert!(repair.abandon());
+        sleep_ms(40_000).await;
+        assert!(world.disk(leader).has("damaged.1.checksums"));
+        assert!(world.tokens().iter().all(|it| !world.has_caught_up(*it)));
         crate::owner::recover(world, leader).await;
         world.verify().await;
+        assert_eq!(restarts(world, leader).1, 1);
     });
 }
 

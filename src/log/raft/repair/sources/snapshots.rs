@@ -17,16 +17,17 @@ use synod_wire::Hash;
 use tokio::time::Instant;
 
 impl Sources<'_> {
-    /// Returns whether a peer had the snapshot with this hash, and it was adopted.
+    /// Returns whether a peer had the snapshot with this hash, and it was adopted. If its length is known, a peer
+    /// that claims another one is ignored, so that it cannot make the disk seem full.
     pub(crate) async fn fetch_snapshot(
         &mut self,
         snapshots: &Arc<Snapshots>,
-        hash: Hash,
+        wanted: (Hash, Option<u64>),
         adopt: impl FnOnce(Partial) -> io::Result<bool> + Clone + Send + 'static,
     ) -> io::Result<bool> {
         let (mut at, mut outcome) = (0, Ok(false));
         while !matches!(outcome, Ok(true)) && self.has(at).await {
-            let received = self.download(at, snapshots, hash).await;
+            let received = self.download(at, snapshots, wanted).await;
             // The error may be due to a length that this source has made up.
             match finish(snapshots, received, adopt.clone()).await {
                 Ok(false) => {}
@@ -41,7 +42,7 @@ impl Sources<'_> {
         &mut self,
         at: usize,
         snapshots: &Arc<Snapshots>,
-        hash: Hash,
+        (hash, known_len): (Hash, Option<u64>),
     ) -> io::Result<Option<Partial>> {
         let (mut copy, mut pacer) = (None::<Partial>, Pacer::default());
         let copy = loop {
@@ -62,7 +63,8 @@ impl Sources<'_> {
                 },
                 |it| it.id,
             );
-            if bytes.len() as u64 != len.min(id.len - offset) {
+            let is_plausible = known_len.is_none_or(|it| it == id.len);
+            if !is_plausible || bytes.len() as u64 != len.min(id.len - offset) {
                 return Ok(None);
             }
             pacer.delivered(bytes.len(), sent, Instant::now());
