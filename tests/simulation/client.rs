@@ -74,6 +74,11 @@ async fn serve(
     Status::from_header_map(&head.headers)
 }
 
+/// Whether this error promises that a write has no effect.
+fn is_refusal(why: &Status) -> bool {
+    why.code() != Code::Unavailable || why.message() == "etcdserver: no leader"
+}
+
 fn bytes(key: &str) -> Bytes {
     Bytes::copy_from_slice(key.as_bytes())
 }
@@ -150,7 +155,7 @@ impl Client {
         value: &Bytes,
     ) -> Result<T> {
         self.call(method, request).await.inspect_err(|why| {
-            if why.code() != Code::Unavailable || why.message() == "etcdserver: no leader" {
+            if is_refusal(why) {
                 self.world.history.settle(value);
             }
         })
@@ -249,13 +254,17 @@ impl Client {
             key: key.clone(),
             ..Default::default()
         };
-        history.unanswered_deletes.borrow_mut().push(key.clone());
+        let sent = (key.clone(), history.available_ms.get());
+        history.unanswered_deletes.borrow_mut().push(sent.clone());
+        let result = self.call("KV/DeleteRange", request).await;
+        if result.as_ref().err().is_none_or(is_refusal) {
+            let mut unanswered = history.unanswered_deletes.borrow_mut();
+            let at = unanswered.iter().position(|it| *it == sent);
+            unanswered.swap_remove(at.unwrap());
+        }
         let pb::DeleteRangeResponse {
             header, deleted, ..
-        } = self.call("KV/DeleteRange", request).await?;
-        let mut unanswered = history.unanswered_deletes.borrow_mut();
-        let at = unanswered.iter().position(|it| *it == key);
-        unanswered.swap_remove(at.unwrap());
+        } = result?;
         let exists = |at| history.get(&key, at).is_some();
         Ok(self.finish("a delete", before + deleted, header, |at| {
             !exists(at) && (deleted == 0 || exists(at - 1))

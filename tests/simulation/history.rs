@@ -18,6 +18,8 @@ use synod_kv::{KeyRange, Kv, WatchCursor};
 
 /// A longer time without a commit counts as an outage.
 const OUTAGE_MS: u64 = 700;
+/// A delete is applied or lost once the cluster has been committing for this long.
+const DELETE_PENDING_MAX_MS: u64 = 2_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Property {
@@ -46,8 +48,8 @@ pub struct History {
     deleted_at_ms: RefCell<BTreeMap<Bytes, u64>>,
     /// Values that have been sent, and neither applied nor refused. No two writes have the same value.
     pending: RefCell<BTreeSet<Bytes>>,
-    /// The key of each delete that has been sent, and may still be applied.
-    pub unanswered_deletes: RefCell<Vec<Bytes>>,
+    /// The key of each delete that has been sent and not answered, and `available_ms` at that time.
+    pub unanswered_deletes: RefCell<Vec<(Bytes, u64)>>,
     /// The scenario gives up acknowledged writes in a recovery.
     pub accepts_loss: Cell<bool>,
     issued: Cell<u64>,
@@ -164,8 +166,14 @@ impl History {
         for key in keys.iter().filter(|it| unseen.contains(&it.mod_revision)) {
             self.record(vec![convert(key)]);
         }
+        let is_pending = |(_, sent_ms): &(Bytes, u64)| {
+            self.available_ms.get() - sent_ms <= DELETE_PENDING_MAX_MS
+        };
+        let mut deletes = self.unanswered_deletes.borrow().clone();
+        deletes.retain(is_pending);
+        // The holder of a lease checks that its key does not end early.
         let may_be_deleted =
-            |it: &KeyValue| it.lease != 0 || self.unanswered_deletes.borrow().contains(&it.key);
+            |it: &KeyValue| it.lease != 0 || deletes.iter().any(|(key, _)| *key == it.key);
         let mut deleted = self.all_at(unseen.end);
         deleted.retain(|it| keys.iter().all(|found| found.key != it.key) && may_be_deleted(it));
         for it in &mut deleted {

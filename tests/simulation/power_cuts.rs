@@ -124,7 +124,14 @@ async fn several_bad_disks(world: &World, extent: Extent) {
     match (cut.restart(world).await, extent) {
         // The owners would have to accept a loss.
         (None, Extent::Unlimited) => {}
-        (Some(_), Extent::Unlimited) => _ = timeout(HEALING_MAX, world.verify()).await,
+        (Some(_), Extent::Unlimited) => {
+            let has_all_writes = async || Client::anywhere().read_all(0).await.is_ok();
+            world.until("a read succeeds", has_all_writes).await;
+            // A minority may still wait for its owners.
+            if timeout(HEALING_MAX, world.until_ready()).await.is_ok() {
+                world.verify().await;
+            }
+        }
         (_, Extent::OneDisk | Extent::KeepsCopies) => finish(world).await,
     }
 }

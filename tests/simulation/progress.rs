@@ -106,6 +106,14 @@ fn could_elect(world: &World, faults: &Faults) -> bool {
         && (0..1 << usable.len()).any(suffices)
 }
 
+/// Whether a node with a false view of the chain leads, or the others are too few without it.
+fn needs_misled_node(world: &World, faults: &Faults) -> bool {
+    let mut misled = faults.nodes.iter().filter(|it| it.has_false_view);
+    let leads = |token| world.replica(token).is_some_and(|it| it.leads());
+    let is_leader = |token| world.chain.view().leader == Some(token) || leads(token);
+    misled.any(|it| is_leader(it.token) || !could_elect(world, faults))
+}
+
 /// Runs until the simulation ends. While the faults stay the same, it requires two things:
 ///
 /// - A majority that could elect a leader commits in time. The time starts again when a reorganisation removes an
@@ -162,7 +170,8 @@ pub async fn monitor() {
             && !known
                 .nodes
                 .iter()
-                .any(|it| it.is_slow || it.has_wrong_clock || it.has_false_view);
+                .any(|it| it.is_slow || it.has_wrong_clock)
+            && !needs_misled_node(&world, &known);
         let stalled_ms = now - last_commit;
         let has_stopped = has_worked && is_clean && stalled_ms > 5 * config.timing.fail_ms;
         history.require(
