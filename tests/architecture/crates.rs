@@ -26,6 +26,7 @@ const PURE_DEPENDENCIES: &[&str] = &[
     "immutable-chunkmap",
     "k256",
     "minicbor",
+    "miniz_oxide",
     "pem-rfc7468",
     "postcard",
     "ring",

@@ -23,6 +23,7 @@ from harness.tools import ROOT, SIMULATOR, SYNOD, run
 CHECKS = {
     "failover": "journeys.failover",
     "restore": "journeys.restore",
+    "files": "private_files.check",
     "trial": "whole.trial",
 }
 # These restart the engine, or change the firewall and files of the system.

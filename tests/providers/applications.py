@@ -25,7 +25,7 @@ from programs import FOUNDRY, sha256
 from rehearsal import Site
 
 # No provider's CLI and no Docker Compose may read anything into it.
-GREETING = 'a$b #c "d"'
+GREETING = ' a$b #c "d" `e` \\\\f\n'
 # anvil's third account.
 TEAM_KEY = "5de4111afa1a4b94908f83103eb1f1706367c2e68ca870fc3fb9a804cdab365a"
 
@@ -146,6 +146,34 @@ def application_mistakes(site: Site) -> None:
     site.applications["notes"] = table
     site.keys["compose-keys"] = '{"public_logs": true}'
     site.refuses("public_logs")
+
+
+def merged_files(site: Site) -> None:
+    """Docker Compose reads `extends` and `include`, and writes no private value into the measured file."""
+    compose, docker = ROOT / "target/compose/bin/docker-compose", site.programs / "docker"
+    assert compose.exists(), f"{compose} is missing. `.ci/full providers-dstack` installs it."
+    Path("parts").mkdir()
+    base = NOTES.partition("x-synod")[0].replace('"data:/data"', '"${DATA:-./data}:/data"').partition("\nvolumes:")[0]
+    for name, text in {
+        "notes.yaml": "include: [parts/notes.yaml]\nx-synod" + NOTES.partition("x-synod")[2],
+        "parts/base.yaml": base.replace('VERSION: "1"', "IN_SHELL: null, IN_DOTENV: null"),
+        "parts/notes.yaml": "services: {notes: {extends: {file: base.yaml, service: notes}, env_file: notes.env}}",
+        "parts/notes.env": "IN_FILE=tulip",
+        "parts/.env": "IN_DOTENV=tulip",
+        ".env": "GREETING=tulip\nIN_SHELL=tulip\nIN_DOTENV=tulip",
+    }.items():
+        Path(name).write_text(text)
+    site.environment["IN_SHELL"] = "tulip"
+    site.applications["notes"] = {"compose": "notes.yaml", "quota": "64MiB", "bucket": "none", "hosts": [1]}
+    docker.write_text("#!/bin/sh\necho unknown flag >&2; exit 125")
+    docker.chmod(0o755)
+    site.refuses("Install Docker")
+    docker.write_text(f'#!/bin/sh\n[ "$1" = compose ] && shift && exec {compose} "$@"')
+    output = site.deploy()
+    with connected("notes"):
+        assert ask_notes("kept") == {"greeting": "tulip", "notes": ["kept"]}
+    (cvm,) = copies(site, "notes")
+    assert "env-notes" in cvm.config.compose and "tulip" not in cvm.config.compose + cvm.log.read_text() + output
 
 
 def wrong_bucket(site: Site) -> None:

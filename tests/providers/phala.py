@@ -25,7 +25,7 @@ def _forbid(args: Namespace, names: str, reason: str) -> None:
 
 
 def _variables(call: Call, name: str | None) -> dict[str, str]:
-    """Unlike vmm-cli.py, this CLI removes quotes and comments."""
+    """Unlike vmm-cli.py, `phala deploy` removes quotes and comments."""
 
     def unquoted(text: str) -> str:
         quoted = re.fullmatch(r"""(['"`])(.*)\1""", text)
@@ -145,7 +145,8 @@ class Phala(Cli):
 
     def _add_instance(self, call: Call, args: Namespace) -> Json:
         app = args.app_id.lower().removeprefix("app_").removeprefix("0x")
-        if variables := _variables(call, args.env_file):
+        # Unlike `deploy`, this command keeps quotes and comments.
+        if variables := call.variables(args.env_file):
             self.cloud.encryption_key(app)
         with self.request("POST /apps/ID/instances"):
             return self.cloud.add_instance(app, args.compose_hash, args.name, args.node, variables)

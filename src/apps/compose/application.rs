@@ -6,12 +6,14 @@ use crate::ports::{self, Port};
 use crate::settings::{self, KEY, Settings, Storage};
 use crate::syntax::{Mount, Source};
 use crate::yaml::Yaml;
-use crate::{paths, variables};
+use crate::{files, paths, variables};
 use anyhow::{Context, Result, bail, ensure};
 use std::collections::BTreeSet;
 
 /// Linux limits one argument to 128 KiB, and guard gets the file as one.
 const FILE_BYTES_MAX: usize = 120 << 10;
+
+const REGENERATE: &str = "Write the file again with `synod compose protect`";
 
 pub struct Application {
     pub file: Yaml,
@@ -43,7 +45,7 @@ impl Application {
     pub fn parse(text: &str) -> Result<Self> {
         ensure!(
             text.len() <= FILE_BYTES_MAX,
-            "the file has more than {FILE_BYTES_MAX} bytes. Move large `configs` into an image"
+            "the file has more than {FILE_BYTES_MAX} bytes. Move the `content` of large `configs` into files"
         );
         let file = Yaml::parse(text)?;
         let (settings, mut findings) = (Settings::read(&file)?, Findings::default());
@@ -58,7 +60,8 @@ impl Application {
             "the file has no services. Pass the application's Docker Compose file"
         );
         services.iter().try_for_each(|it| check_name(it))?;
-        let (names, guest_paths) = mounts(&file)?;
+        let (names, guest_paths) = mounts(&file, &settings)?;
+        check_files(&file, &settings, &names)?;
         let known = Vec::from_iter(names.iter().map(String::as_str));
         require_known("presets", settings.presets.keys(), "service", &services)?;
         require_known("caches", settings.caches.iter(), "service", &services)?;
@@ -114,9 +117,32 @@ impl Application {
         }
         // A socket takes requests even if it is mounted read-only.
         if let Some(GuestPath { path, .. }) = self.guest_paths.first() {
-            bail!("{REFUSAL} {path}. Remove that mount, or put its files into `configs`");
+            bail!("{REFUSAL} {path}. Remove that mount, or move its files beside the compose file");
         }
         Ok(())
+    }
+
+    /// The file without the mounts and configs whose content is measured through `files`.
+    pub fn without_files(&self) -> Yaml {
+        let mut file = self.file.clone();
+        let is_item = |path: &str| {
+            files::name_at(path).is_some_and(|it| self.settings.files.contains_key(it))
+        };
+        for (_, service) in file.entry("services").entries_mut() {
+            if let Yaml::List(items) = service.entry("volumes") {
+                items.retain(
+                    |it| !matches!(Mount::of(it).source, Source::Bind(path) if is_item(&path)),
+                );
+            }
+        }
+        for section in ["configs", "secrets"] {
+            for (_, item) in file.entry(section).entries_mut() {
+                if item.get("file").text().is_some_and(is_item) {
+                    item.remove("file");
+                }
+            }
+        }
+        file
     }
 
     /// The names of the volumes that are stored in this way.
@@ -154,9 +180,37 @@ fn check_name(name: &str) -> Result<()> {
     Ok(())
 }
 
+/// Each item of `files` must have a use, and each config that names one must find it.
+fn check_files(file: &Yaml, settings: &Settings, volumes: &BTreeSet<String>) -> Result<()> {
+    let mut uses = BTreeSet::from([files::DOTENV.to_owned()]);
+    for (name, service) in file.get("services").entries() {
+        uses.insert(format!("{}{name}", files::ENVIRONMENT));
+        for (target, item) in files::mounted(file, service) {
+            ensure!(
+                settings.files.contains_key(&item),
+                "{name}: {target} is not a file of {KEY}. {REGENERATE}"
+            );
+            check_name(&item)?;
+            uses.insert(item);
+        }
+    }
+    for name in volumes {
+        let item = format!("{}{name}", files::VOLUME);
+        ensure!(
+            !settings.files.contains_key(&item)
+                || settings.volumes.get(name) != Some(&Storage::Local),
+            "{KEY}: volumes: {name} has files that come along, so it cannot be local. Remove it"
+        );
+        uses.insert(item);
+    }
+    match settings.files.keys().find(|it| !uses.contains(*it)) {
+        Some(name) => bail!("{KEY}: files: nothing uses {name}. {REGENERATE}"),
+        None => Ok(()),
+    }
+}
+
 /// The names of the mounted volumes, and the paths of the guest.
-fn mounts(file: &Yaml) -> Result<(BTreeSet<String>, Vec<GuestPath>)> {
-    const REGENERATE: &str = "Write the file again with `synod compose protect`";
+fn mounts(file: &Yaml, settings: &Settings) -> Result<(BTreeSet<String>, Vec<GuestPath>)> {
     let (mut names, mut guest_paths) = (BTreeSet::new(), Vec::<GuestPath>::new());
     for (name, service) in file.get("services").entries() {
         for item in service.get("volumes").items() {
@@ -164,7 +218,7 @@ fn mounts(file: &Yaml) -> Result<(BTreeSet<String>, Vec<GuestPath>)> {
                 source,
                 target,
                 is_read_only,
-                ..
+                propagates,
             } = Mount::of(item);
             match source {
                 Source::Volume(volume) => {
@@ -184,6 +238,14 @@ fn mounts(file: &Yaml) -> Result<(BTreeSet<String>, Vec<GuestPath>)> {
                     names.insert(volume);
                 }
                 Source::Bind(path) if paths::is_agent_socket(&path) => {}
+                Source::Bind(path) if files::name_at(&path).is_some() => {
+                    let is_listed =
+                        files::name_at(&path).is_some_and(|it| settings.files.contains_key(it));
+                    ensure!(
+                        is_listed && is_read_only && !propagates,
+                        "{name}: {target} is not a read-only file of {KEY}. {REGENERATE}"
+                    );
+                }
                 Source::Bind(path) if path.starts_with('/') => {
                     match guest_paths.iter_mut().find(|it| it.path == path) {
                         Some(known) => known.is_read_only &= is_read_only,

@@ -27,7 +27,7 @@ pub struct Findings {
     pub warnings: Vec<String>,
 }
 
-pub(crate) fn find(file: &Yaml, settings: &Settings, findings: &mut Findings) -> Vec<Database> {
+pub fn find(file: &Yaml, settings: &Settings, findings: &mut Findings) -> Vec<Database> {
     let mut found = Vec::new();
     for server in Server::all(file, settings) {
         let (name, preset, service) = (server.name, server.preset, server.service());

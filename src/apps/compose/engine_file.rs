@@ -1,6 +1,7 @@
 //! The Docker Compose file that the private engine runs. It differs from the user's only in volumes, ports and pulling.
 
 use crate::application::Application;
+use crate::files;
 use crate::paths::{self, DIR, LOCAL, ROOT, SOCKET, VOLUMES};
 use crate::settings::{KEY, Storage};
 use crate::syntax::{Mount, Source};
@@ -60,6 +61,7 @@ fn mount(application: &Application, item: &Yaml, unfinished: &BTreeSet<String>) 
                 long.entry("volume").set("nocopy", true);
             }
         }
+        Source::Bind(path) if files::name_at(path).is_some() => {}
         Source::Bind(path) => {
             let index = application
                 .guest_paths

@@ -8,6 +8,7 @@
 mod application;
 pub mod databases;
 mod engine_file;
+pub mod files;
 pub mod options;
 pub mod paths;
 pub mod ports;

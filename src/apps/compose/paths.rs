@@ -10,6 +10,8 @@ pub const ROOT: &str = "synod-application";
 pub const VOLUMES: &str = "volumes";
 /// In [`ROOT`]: an empty file for each volume that no client can have seen yet.
 pub const UNFINISHED: &str = "unfinished";
+/// In [`ROOT`]: for each volume, a record of the owner's files that guard has copied into it.
+pub const DELIVERED: &str = "delivered";
 /// The outer volume for the private engine. Docker's dind image has a VOLUME there.
 pub const ENGINE: &str = "/var/lib/docker";
 /// The volumes that the file declares local.

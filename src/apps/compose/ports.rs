@@ -120,7 +120,7 @@ pub fn without_tls(file: &Yaml, settings: &Settings) -> Vec<(String, u16)> {
 
 /// The published and the target ports of an item, whose short form is `[[IP:]PUBLISHED:]TARGET[/PROTOCOL]`. There are
 /// none if it names a loopback address or leaves the port to chance, because no client of the gateway could use it.
-fn pairs(item: &Yaml) -> Result<Vec<(u16, u16)>> {
+pub fn pairs(item: &Yaml) -> Result<Vec<(u16, u16)>> {
     ensure!(
         item.scalars().iter().all(|it| !it.contains('$')),
         "it uses a variable, which the host can set. Write a literal value"

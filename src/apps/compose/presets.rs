@@ -79,7 +79,12 @@ static MYSQL: Preset = Preset {
     name: "mysql",
     images: &["mysql", "mysql-server", "mariadb"],
     servers: &["mysqld", "mariadbd"],
-    folders: &["/var/lib/mysql", "/bitnami/mysql", "/bitnami/mariadb"],
+    folders: &[
+        "/var/lib/mysql",
+        "/bitnami/mysql",
+        "/bitnami/mariadb",
+        "/config/databases",
+    ],
     folder_variable: None,
     folder_options: &["--datadir"],
     lock_files: &["mysql.sock.lock"],

@@ -1,8 +1,9 @@
 //! Recognises the services that run a database server, and reads each server's options.
 
+use crate::files;
 use crate::presets::{self, KEEP_DUMP, Preset, REDIS, Syncing};
-use crate::settings::Settings;
-use crate::syntax::{self, Mount};
+use crate::settings::{KEY, Settings};
+use crate::syntax::{self, Mount, Source};
 use crate::yaml::Yaml;
 use std::path::Path;
 
@@ -131,27 +132,35 @@ impl<'a> Server<'a> {
             .any(|word| endings.iter().any(|it| word.ends_with(it)))
     }
 
-    /// Whether options at the end of the command reach the server, and the compose file shows all its other options.
+    /// Whether options at the end of the command reach the server, and `synod compose protect` sees all its other options.
     pub fn takes_options(&self) -> bool {
-        let is_known = |it: &String| it.starts_with('-') || self.configs().any(|own| own.0 == *it);
+        let mut targets = Vec::from_iter(
+            files::mounted(self.file, self.service())
+                .into_iter()
+                .map(|it| it.0),
+        );
+        let is_delivered = |it: &Mount| matches!(&it.source, Source::Volume(name) if !self.file.get(KEY).get("files").get(&format!("{}{name}", files::VOLUME)).is_null());
+        targets.extend(
+            Mount::all(self.service())
+                .into_iter()
+                .filter(is_delivered)
+                .map(|it| it.target),
+        );
+        targets.extend(self.configs().map(|it| it.0));
+        let is_known = |it: &String| {
+            it.starts_with('-') || targets.iter().any(|own| syntax::is_within(it, own))
+        };
         self.arguments()
             .is_some_and(|all| all.first().is_none_or(is_known))
     }
 
     /// The target and the text of each config that the compose file gives the service.
     fn configs(&self) -> impl Iterator<Item = (String, &'a str)> {
-        self.service()
-            .get("configs")
-            .items()
-            .iter()
-            .filter_map(|item| {
-                let name = item.text().or(item.get("source").text())?;
-                let target = syntax::clean_path(item.get("target").text().unwrap_or(name));
-                Some((
-                    target,
-                    self.file.get("configs").get(name).get("content").text()?,
-                ))
-            })
+        let file = self.file;
+        let all = syntax::configs(self.service()).into_iter();
+        all.filter_map(move |(section, name, target)| {
+            Some((target, file.get(section).get(name).get("content").text()?))
+        })
     }
 
     /// Names and values, in the order in which they override each other. Redis reads only a file that its command
@@ -204,7 +213,9 @@ impl<'a> Server<'a> {
         let targets = Mount::all(self.service()).into_iter().map(|it| it.target);
         let mut texts = self.words().into_iter().chain(targets);
         !self.service().get("configs").items().is_empty()
-            || self.arguments().is_some() && !self.takes_options()
+            || self
+                .arguments()
+                .is_some_and(|all| all.first().is_some_and(|it| !it.starts_with('-')))
             || texts.any(|text| CONFIG_MARKS.iter().any(|it| text.contains(it)))
     }
 

@@ -1,5 +1,6 @@
 //! The key `x-synod`, which Docker Compose ignores.
 
+use crate::files::Hashes;
 use crate::presets::{self, Preset};
 use crate::risks::Risk;
 use crate::yaml::Yaml;
@@ -7,10 +8,11 @@ use anyhow::{Context, Result, bail, ensure};
 use std::collections::{BTreeMap, BTreeSet};
 
 pub const KEY: &str = "x-synod";
-const KEYS: [&str; 10] = [
+const KEYS: [&str; 11] = [
     "adopt",
     "caches",
     "engine",
+    "files",
     "gateway-domain",
     "own-tls",
     "platforms",
@@ -56,6 +58,8 @@ pub struct Settings {
     pub caches: BTreeSet<String>,
     /// The image of the private engine.
     pub engine: Option<String>,
+    /// The files that travel with the variables.
+    pub files: Hashes,
     pub gateway_domain: Option<String>,
     /// The published ports of databases that end TLS themselves.
     pub own_tls: BTreeSet<u16>,
@@ -95,6 +99,11 @@ impl Settings {
             "adopt" => self.adopt = Some(text(value)?.to_owned()),
             "caches" => self.caches = list(value, "[cache]", |it| Ok(it.to_owned()))?,
             "engine" => self.engine = Some(text(value)?.to_owned()),
+            "files" => {
+                for (name, hash) in map(value, "NAME: HASH")? {
+                    self.files.insert(name.clone(), text(hash)?.to_owned());
+                }
+            }
             "gateway-domain" => self.gateway_domain = Some(domain(text(value)?)?),
             "own-tls" => self.own_tls = list(value, "[5432]", port)?,
             "platforms" => self.platforms = list(value, "[tdx, sev-snp]", platform)?,
@@ -133,6 +142,9 @@ impl Settings {
             if let Some(value) = value {
                 all.set(key, value.as_str());
             }
+        }
+        for (name, hash) in &self.files {
+            all.entry("files").set(name, hash.as_str());
         }
         for (service, preset) in &self.presets {
             all.entry("presets")

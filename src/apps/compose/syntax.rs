@@ -108,6 +108,35 @@ pub fn environment(service: &Yaml) -> Vec<(&str, Option<&str>)> {
     listed.chain(mapped).collect()
 }
 
+/// Adds a variable to a service's `environment`, unless that has one of this name.
+pub fn add_variable(service: &mut Yaml, name: &str, value: String) {
+    if environment(service).iter().all(|it| it.0 != name) {
+        match service.entry("environment") {
+            Yaml::List(items) => items.push(format!("{name}={value}").into()),
+            map => map.set(name, value),
+        }
+    }
+}
+
+/// The section, the name and the clean target of each config and secret that a service gets.
+pub fn configs(service: &Yaml) -> Vec<(&'static str, &str, String)> {
+    let mut found = Vec::new();
+    for (section, folder) in [("configs", ""), ("secrets", "/run/secrets")] {
+        for item in service.get(section).items() {
+            let name = item
+                .text()
+                .or(item.get("source").text())
+                .unwrap_or_default();
+            let target = match item.get("target").text().unwrap_or(name) {
+                path if path.starts_with('/') => clean_path(path),
+                path => clean_path(&format!("{folder}/{path}")),
+            };
+            found.push((section, name, target));
+        }
+    }
+    found
+}
+
 /// An absolute path without `.`, `..` and repeated slashes.
 pub fn clean_path(path: &str) -> String {
     let mut parts = Vec::new();
@@ -217,15 +246,7 @@ impl Mount {
         let mut mounts = Vec::from_iter(service.get("volumes").items().iter().map(Self::of));
         let tmpfs = service.get("tmpfs").items().iter().filter_map(Yaml::text);
         mounts.extend(tmpfs.filter_map(|it| it.split(':').next()).map(other));
-        for (key, folder) in [("configs", ""), ("secrets", "/run/secrets")] {
-            for item in service.get(key).items() {
-                let name = item.get("target").text().or(item.get("source").text());
-                mounts.push(match name.or(item.text()).unwrap_or_default() {
-                    path if path.starts_with('/') => other(path),
-                    name => other(&format!("{folder}/{name}")),
-                });
-            }
-        }
+        mounts.extend(configs(service).iter().map(|it| other(&it.2)));
         mounts
     }
 }

@@ -119,6 +119,13 @@ impl Yaml {
         }
     }
 
+    /// Removes the keys of a map that have no value.
+    pub fn remove_nulls(&mut self) {
+        if let Self::Map(entries) = self {
+            entries.retain(|it| !it.1.is_null());
+        }
+    }
+
     /// Appends to a list, unless it has this item.
     pub fn add(&mut self, item: impl Into<Self>) {
         let (mut items, item) = (self.items().to_vec(), item.into());

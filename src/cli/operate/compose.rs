@@ -25,6 +25,10 @@ pub(crate) fn command() -> Command {
             "PATH",
             "Where to write [default: app-compose.json beside FILE]",
         ))
+        .arg(
+            flag("disclosed", "FILE", "A private file of an application, as its owner has disclosed it. It must have a measured hash. Repeat it for each")
+                .action(clap::ArgAction::Append),
+        )
         .after_help(
             "Examples:\n  synod compose app-compose.yaml --kms-id HEX    Validate the file and write app-compose.json\n  \
              synod compose app-compose.json                 Audit an existing file, of a node or of a protected application",
@@ -50,6 +54,12 @@ pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
         name: text(args, "name").filter(|_| has_name),
         kms_id: text(args, "kms-id"),
         out: text(args, "out"),
+        disclosed: &Vec::from_iter(
+            args.get_many::<String>("disclosed")
+                .into_iter()
+                .flatten()
+                .cloned(),
+        ),
     })
 }
 

@@ -5,6 +5,7 @@
 
 pub mod application;
 mod audit;
+mod disclosure;
 mod docker;
 mod guarantees;
 #[cfg(test)]
@@ -39,6 +40,8 @@ pub struct Options<'a> {
     pub name: Option<&'a str>,
     pub kms_id: Option<&'a str>,
     pub out: Option<&'a str>,
+    /// The paths of items that the owner of an application has disclosed.
+    pub disclosed: &'a [String],
 }
 
 /// The compose hash of an `app-compose.json`. For a Docker Compose file, it is that of the output beside it, if any.
@@ -73,7 +76,7 @@ pub fn run(options: &Options<'_>) -> anyhow::Result<()> {
                 }
             }
             let kms = kms.map(kms_id).transpose()?;
-            return check_json(&text, kms.as_deref()).with_context(shown);
+            return check_json(&text, kms.as_deref(), options.disclosed).with_context(shown);
         }
     };
     let name = options.name.unwrap_or(NAME);
@@ -82,6 +85,10 @@ pub fn run(options: &Options<'_>) -> anyhow::Result<()> {
     if application::is_application(&text) {
         return write_application(options, &text, &path).with_context(shown);
     }
+    ensure!(
+        options.disclosed.is_empty(),
+        "--disclosed is for the file of a whole application. Remove it"
+    );
     let measured = app_compose(name, kms, &text).with_context(shown)?;
     for warning in docker::check_startup(&text).with_context(shown)? {
         writeln!(std::io::stderr(), "warning: docker_compose_file: {warning}")?;
@@ -132,11 +139,11 @@ fn write_application(options: &Options<'_>, text: &str, path: &Path) -> anyhow::
             "{shown} already has this file, so it is only audited. To write it again, remove it."
         )?;
         let kms = options.kms_id.map(kms_id).transpose()?;
-        return check_json(&measured, kms.as_deref());
+        return check_json(&measured, kms.as_deref(), options.disclosed);
     }
     let name = options.name.unwrap_or(NAME);
     let measured = application_compose(name, options.kms_id, Logs::Private, text)?;
-    check_json(&measured, None)?;
+    check_json(&measured, None, options.disclosed)?;
     std::fs::write(path, measured).with_context(|| format!("cannot write {shown}"))?;
     Ok(writeln!(std::io::stderr(), "Wrote {shown}.")?)
 }
@@ -152,9 +159,17 @@ fn measured_in(path: &Path, yaml: &str) -> Option<String> {
 }
 
 /// Standard output gets only the hash, also for a file that fails. Findings go to standard error.
-fn check_json(text: &str, kms_id: Option<&str>) -> anyhow::Result<()> {
+fn check_json(text: &str, kms_id: Option<&str>, disclosed: &[String]) -> anyhow::Result<()> {
     let mut report = audit::audit(text, kms_id)?;
     writeln!(std::io::stdout(), "{}", hash(text))?;
+    for file in disclosed {
+        if let Err(why) = disclosure::check(&path(file)?, &report.files, &mut report.summary) {
+            report.errors.push(audit::Finding::new(
+                "--disclosed",
+                format!("{file}: {why:#}"),
+            ));
+        }
+    }
     let omissions = warn_of_weaknesses(text)?.into_iter();
     report
         .errors
@@ -237,8 +252,14 @@ pub fn audited(text: &str, kms_id: &str) -> anyhow::Result<Vec<String>> {
         .into_iter()
         .map(str::to_owned);
     let choices = report.summary.iter().filter_map(|it| {
-        let choice = it.strip_prefix(application::UNSAFE)?.trim_start();
-        Some(synod_command::output::plain(&format!("x-synod: {choice}")))
+        let labels = [
+            (application::UNSAFE, "x-synod"),
+            (application::UNAUDITED, application::UNAUDITED),
+        ];
+        let (choice, label) = labels
+            .iter()
+            .find_map(|own| Some((it.strip_prefix(own.0)?.trim_start(), own.1)))?;
+        Some(synod_command::output::plain(&format!("{label}: {choice}")))
     });
     let warnings = report.warnings.iter().map(ToString::to_string);
     Ok(choices.chain(warnings).chain(weak).collect())

@@ -4,12 +4,19 @@
 mod changes;
 mod defaults;
 pub(crate) mod deployed;
+mod dotenv;
+mod environment;
 mod flags;
 mod image;
+mod interpolation;
+mod local;
 mod losses;
 mod network;
+mod notes;
+mod platform;
 mod redis;
 mod services;
+mod source;
 #[cfg(test)]
 mod tests;
 #[cfg(feature = "demo")]
@@ -20,15 +27,15 @@ mod whole;
 use crate::Published;
 use anyhow::{Context, Result, bail, ensure};
 use image::Inspect;
+use notes::Notes;
 use services::Plan;
-use std::io::Write;
 use std::path::{Path, PathBuf};
 use synod_attest::variables::HASHES_OPTION;
 use synod_audit::compose::application::client::{Client, Flags, Kind};
-use synod_audit::compose::application::{self, Review, Severity, Yaml, outer, syntax};
+use synod_audit::compose::application::{self, Severity, Yaml, outer, syntax};
 use synod_audit::compose::{self, Logs};
 use synod_command::files::{read_option, typed_path};
-use synod_command::{draft::Draft, output};
+use synod_command::output;
 use synod_compose::Server;
 use synod_compose::presets::REDIS;
 use synod_compose::settings::{KEY, Settings};
@@ -67,6 +74,8 @@ struct Protected {
     json: String,
     summary: Vec<String>,
     warnings: Vec<String>,
+    /// `None` for a single service.
+    whole: Option<whole::Whole>,
 }
 
 pub fn run(options: &Options) -> Result<()> {
@@ -77,13 +86,30 @@ pub fn run(options: &Options) -> Result<()> {
     ensure!(json != yaml, "--out names the JSON file. End it with .json");
     let text = read_text("FILE", &options.file)?;
     let previous = previous_output(&input, &json, &yaml)?;
-    let made = protect(options, &text, &previous, &image::docker)?;
+    let mut made = protect(options, &text, &previous, &image::docker)?;
+    if let Some(whole) = &made.whole {
+        made.warnings.extend(platform::check_with_engine(
+            &whole.application,
+            &options.file,
+        )?);
+    }
     for (path, text) in [(&yaml, &made.yaml), (&json, &made.json)] {
         std::fs::write(path, text).with_context(|| format!("cannot write {}", path.display()))?;
     }
-    let example = json.with_extension("env.example");
-    write_variables_example(&example, &made.json)
-        .with_context(|| format!("cannot write {}", example.display()))?;
+    local::write_private(
+        &json.with_extension("env.example"),
+        &variables_example(&made.json, &[])?,
+    )?;
+    if let Some(whole) = made.whole.as_ref().filter(|it| !it.packed.is_empty()) {
+        let folder = json.with_extension("files");
+        let path = folder.join("variables.env");
+        local::store(&whole.files, &folder)?;
+        local::write_private(&path, &variables_example(&made.json, &whole.packed)?)?;
+        made.summary.push(format!(
+            "files         {} has them. Fill in a copy of it for --env-file",
+            path.display()
+        ));
+    }
     for warning in &made.warnings {
         output::warn(&output::plain(&format!("warning: {warning}")));
     }
@@ -99,9 +125,9 @@ pub fn run(options: &Options) -> Result<()> {
     ))?)
 }
 
-/// The providers' CLIs rewrite `allowed_envs`, and so the compose hash, unless they get exactly those names. The file
-/// is private, because a copy gets its mode and then holds secrets.
-fn write_variables_example(path: &Path, json: &str) -> Result<()> {
+/// The providers' CLIs rewrite `allowed_envs`, and so the compose hash, unless they get exactly those names. Keep the
+/// file private, because a copy gets its mode and then holds secrets.
+fn variables_example(json: &str, known: &[(String, String)]) -> Result<String> {
     let keys: serde_json::Value = serde_json::from_str(json)?;
     let names = keys["allowed_envs"]
         .as_array()
@@ -109,10 +135,10 @@ fn write_variables_example(path: &Path, json: &str) -> Result<()> {
         .flatten()
         .filter_map(|it| it.as_str());
     let header = "# Fill in a copy of this file for --env-file. Keep every line and the order, or the compose hash changes.\n";
-    let text = names.fold(header.to_owned(), |text, name| format!("{text}{name}=\n"));
-    let mut draft = Draft::create(path)?;
-    draft.file.write_all(text.as_bytes())?;
-    draft.commit(path).map(drop)
+    let value = |name: &str| known.iter().find(|it| it.0 == name).map_or("", |it| &it.1);
+    Ok(names.fold(header.to_owned(), |text, name| {
+        format!("{text}{name}={}\n", value(name))
+    }))
 }
 
 fn read_text(option: &str, path: &str) -> Result<String> {
@@ -149,7 +175,8 @@ fn protect(
     inspect: Inspect<'_>,
 ) -> Result<Protected> {
     let place = options.file.to_string();
-    let file = Yaml::parse(text).context(place.clone())?;
+    let beside = typed_path(&options.file)?.with_file_name("");
+    let file = source::read(text, &beside).context(place.clone())?;
     let is_whole = options.dir.is_none() && !options.sidecar;
     let service = match is_whole {
         true => file.get("name").text().unwrap_or(outer::SERVICE).to_owned(),
@@ -161,23 +188,23 @@ fn protect(
         "the deployment names no image. Pass --synod-image REGISTRY/synod@sha256:DIGEST",
     )?;
     let synod_image = image::pin(&synod_image, inspect).context("--synod-image")?;
-    let mut warnings = Vec::new();
-    let (file, name) = if is_whole {
+    let mut notes = Notes::default();
+    let (file, whole) = if is_whole {
         let plan = whole::Plan {
             deployment: &folder,
-            folder: &typed_path(&options.file)?.with_file_name(""),
+            folder: &beside,
             synod_image: &synod_image,
             words: &options.words,
             secret: &secret_file(options)?,
+            variables: None,
             previous,
             inspect,
             addresses: whole::Addresses::AsDefaults,
             clients: whole::Clients::Remote,
         };
-        (
-            whole::protect(file, &plan, &mut warnings).context(place.clone())?,
-            outer::SERVICE,
-        )
+        let whole = whole::protect(file, &plan, &mut notes);
+        let whole = notes.require(&place, whole)?;
+        (whole.outer.clone(), Some(whole))
     } else {
         let plan = Plan {
             synod_image,
@@ -186,17 +213,18 @@ fn protect(
             service: &service,
             inspect,
         };
-        let name = if options.sidecar {
-            services::SIDECAR
-        } else {
-            &service
-        };
         (
-            protect_service(options, file, plan, &folder, previous, &mut warnings)?,
-            name,
+            protect_service(options, file, plan, &folder, previous, &mut notes)?,
+            None,
         )
     };
-    let (yaml, mut summary) = audit(options, &file, name, &place, &mut warnings)?;
+    let name = match (is_whole, options.sidecar) {
+        (true, _) => outer::SERVICE,
+        (false, true) => services::SIDECAR,
+        (false, false) => &service,
+    };
+    let (yaml, mut summary) = audit(options, &file, name, &place, &mut notes)?;
+    let mut warnings = notes.warnings;
     let kms_id = options.kms_id.clone().or_else(|| flags::kms_id(&folder));
     if kms_id.is_none() {
         let why = compose::UNPINNED_KMS;
@@ -211,6 +239,7 @@ fn protect(
         yaml,
         summary,
         warnings,
+        whole,
     })
 }
 
@@ -225,7 +254,7 @@ fn protect_service(
     mut plan: Plan<'_>,
     folder: &Published,
     previous: &Yaml,
-    warnings: &mut Vec<String>,
+    notes: &mut Notes,
 ) -> Result<Yaml> {
     let (service, dir) = (
         plan.service,
@@ -236,12 +265,20 @@ fn protect_service(
         None => (Kind::Sidecar, services::SIDECAR),
     };
     let earlier = Client::read(kind, previous.get("services").get(name)).ok();
-    plan.flags = flags::choose(folder, &options.words, earlier.as_ref(), warnings)?;
+    plan.flags = flags::choose(
+        folder,
+        &options.words,
+        earlier.as_ref(),
+        &mut notes.warnings,
+    )?;
     authenticate(options, &file, &mut plan.flags)?;
     volumes::refuse_local_files(&file, &typed_path(&options.file)?.with_file_name(""))?;
     let settings = plan.settings;
-    let kept = single_settings(&file, settings, warnings)?;
-    services::prepare(&mut file, plan.inspect, warnings)?;
+    let kept = single_settings(&file, settings, &mut notes.warnings)?;
+    services::prepare(&mut file, plan.inspect, notes);
+    services::split_commands(&mut file, notes);
+    notes.require_none(&options.file)?;
+    let warnings = &mut notes.warnings;
     if let Some(data) = dir
         .as_ref()
         .and_then(|dir| redis_folder(&file, service, dir, settings))
@@ -327,10 +364,10 @@ fn audit(
     file: &Yaml,
     name: &str,
     place: &str,
-    warnings: &mut Vec<String>,
+    notes: &mut Notes,
 ) -> Result<(String, Vec<String>)> {
     let yaml = format!("{HEADER}{file}");
-    let summary = require_passed(application::review(&yaml), place, warnings)?;
+    let summary = require_passed(&yaml, place, notes)?;
     let kind = if options.sidecar {
         Kind::Sidecar
     } else {
@@ -357,21 +394,19 @@ fn require_still_protected(previous: &Yaml, file: &Yaml) -> Result<()> {
     Ok(())
 }
 
-/// Returns the audit's summary.
-fn require_passed(review: Review, place: &str, warnings: &mut Vec<String>) -> Result<Vec<String>> {
-    let mut errors = Vec::new();
+/// Fails if the audit or an earlier step has found a problem. Returns the audit's summary.
+fn require_passed(yaml: &str, place: &str, notes: &mut Notes) -> Result<Vec<String>> {
+    let review = application::review(yaml);
     for (severity, finding) in review.findings {
         match severity {
-            Severity::Warning => warnings.push(finding),
-            Severity::FirstStart => warnings.push(format!("{finding}. Until then the audit fails")),
-            Severity::Error => errors.push(output::plain(&finding)),
+            Severity::Warning => notes.warnings.push(finding),
+            Severity::FirstStart => notes
+                .warnings
+                .push(format!("{finding}. Until then the audit fails")),
+            Severity::Error => notes.problems.push(finding),
         }
     }
-    ensure!(
-        errors.is_empty(),
-        "{place} cannot be protected yet:\n  {}",
-        errors.join("\n  ")
-    );
+    notes.require_none(place)?;
     Ok(review.summary)
 }
 

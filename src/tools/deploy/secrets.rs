@@ -103,19 +103,26 @@ pub(super) fn begin_use(
 
 /// Returns the hash of an application's secret. It creates the file if there is none.
 pub fn hash_of_secret(path: &Path) -> Result<String> {
-    if !path.try_exists()? {
-        let mut draft = Draft::create(path)?;
-        draft.file.write_all(generate()?.as_bytes())?;
-        draft.commit(path)?;
+    let is_new = !path.try_exists()?;
+    let secret = read_or_create(path)?;
+    if is_new {
         synod_command::output::warn(&format!(
             "Wrote a new secret to {}. Keep it private, and pass it to dstack as {}.",
             path.display(),
             synod_attest::variables::SECRET_VARIABLE
         ));
     }
-    Ok(synod_attest::variables::hash(
-        &read(path)?.context("the file is gone")?,
-    ))
+    Ok(synod_attest::variables::hash(&secret))
+}
+
+/// Returns the random secret in a private file, which it creates if there is none.
+pub(super) fn read_or_create(path: &Path) -> Result<String> {
+    if !path.try_exists()? {
+        let mut draft = Draft::create(path)?;
+        draft.file.write_all(generate()?.as_bytes())?;
+        draft.commit(path)?;
+    }
+    read(path)?.context("the file is gone")
 }
 
 /// The secret of an application's variables, which is created if there is none.

@@ -9,6 +9,7 @@ use std::ffi::OsString;
 use std::pin::pin;
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
+use synod_compose::files::Files;
 use synod_compose::variables::{self, GATEWAY_DOMAIN};
 use synod_compose::{Application, engine_file};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -165,10 +166,14 @@ pub(super) struct Compose {
 }
 
 impl Compose {
-    pub(super) fn new(application: &Application, app_id: &str) -> Self {
+    pub(super) fn new(application: &Application, files: &Files, app_id: &str) -> Self {
         let own = application.variables.iter();
-        let mut all =
-            Vec::from_iter(own.filter_map(|name| Some((name.clone(), std::env::var_os(name)?))));
+        let mut all = Vec::from_iter(own.filter_map(|name| {
+            Some((
+                name.clone(),
+                files.variable(name, synod_command::variable(name))?.into(),
+            ))
+        }));
         let measured = application.settings.gateway_domain.clone();
         let domain = measured.or_else(|| synod_command::variable(GATEWAY_DOMAIN));
         let supplied = variables::supplied(app_id, domain.as_deref());

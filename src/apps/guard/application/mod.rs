@@ -6,6 +6,7 @@
 
 mod cleaning;
 mod engine;
+mod files;
 mod folders;
 mod ports;
 mod preparation;
@@ -53,6 +54,10 @@ pub fn set_up(text: &str, dir: &Path) -> anyhow::Result<Application> {
             || synod_command::variable(GATEWAY_DOMAIN).is_some(),
         "the application needs the gateway's domain. Set the variable {GATEWAY_DOMAIN}, or gateway-domain in x-synod"
     );
+    files::unpack(
+        &files::receive(&application)?,
+        Path::new(synod_compose::files::FOLDER),
+    )?;
     cleaning::clean(Path::new(engine::DATA), Path::new(engine::RUN))
         .context("cannot remove the old containers")?;
     fs::write(FILE, application.file.to_string())
@@ -97,7 +102,9 @@ pub(crate) async fn prepare(
 pub fn step(name: &str) -> Result<u8, Failure> {
     let read =
         |path| fs::read_to_string(path).context("only `synod guard --compose` can run this step");
-    let (application, app_id) = (Application::parse(&read(FILE)?)?, read(APP_ID)?);
+    let (mut application, app_id) = (Application::parse(&read(FILE)?)?, read(APP_ID)?);
+    let files = files::receive(&application)?;
+    files.add_environments(&mut application.file);
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
@@ -112,7 +119,7 @@ pub fn step(name: &str) -> Result<u8, Failure> {
                 _ = interrupt.recv() => {}
             }
         };
-        let compose = engine::Compose::new(&application, &app_id);
+        let compose = engine::Compose::new(&application, &files, &app_id);
         match name {
             "prepare" => preparation::run(&application, &compose, stop).await?,
             "run" => runner::run(&application, &compose, stop).await?,

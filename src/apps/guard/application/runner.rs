@@ -2,6 +2,7 @@
 //! stops them in order.
 
 use super::engine::{self, Compose, Engine, Job};
+use super::files;
 use super::folders::Folders;
 use super::report::Report;
 use super::watch::{self, FirstStart, Postmaster, Postmasters, Watch};
@@ -89,6 +90,7 @@ fn lay_out(application: &Application, folders: &Folders) -> Result<BTreeSet<Stri
     }
     let protected = [Storage::Write, Storage::Fsync].map(|it| application.volumes_with(it));
     let unfinished = folders.create(protected.into_iter().flatten())?;
+    files::deliver(&files::receive(application)?, Path::new(DIR), &unfinished)?;
     for database in &application.databases {
         folders.remove_lock_files(&database.volume, database.preset.lock_files)?;
     }

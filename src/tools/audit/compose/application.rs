@@ -16,15 +16,16 @@ mod variables;
 mod whole;
 
 pub use databases::programs;
-pub(super) use review::UNSAFE;
 pub use review::{Review, Severity};
+pub(super) use review::{UNAUDITED, UNSAFE};
 pub use synod_compose::{Yaml, syntax};
+pub use variables::reveals_secret;
 
 use client::{Client, Kind};
 use synod_compose::settings::Settings;
 use synod_compose::yaml;
 
-pub(super) const DEVELOPMENT_CHAIN: u64 = 31_337;
+pub const DEVELOPMENT_CHAIN: u64 = 31_337;
 
 /// A node's file has no entrypoint and no command, so it never counts.
 pub fn is_application(text: &str) -> bool {

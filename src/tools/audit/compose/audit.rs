@@ -54,6 +54,8 @@ pub(super) struct Report {
     /// What an application's file protects.
     pub(super) summary: Vec<String>,
     pub(super) variables: Variables,
+    /// The hashes of the files that travel with its variables.
+    pub(super) files: synod_compose::files::Hashes,
 }
 
 pub(super) fn parse(text: &str) -> anyhow::Result<Object> {

@@ -153,6 +153,8 @@ fn localise(file: &mut Value, settings: &Settings, dir: &Path) -> Result<()> {
     });
     (guard["volumes"], guard["ports"]) = (mounts.into(), json!([]));
     (guard["network_mode"], guard["depends_on"]) = ("service:network".into(), json!(["network"]));
+    // The engine's image would otherwise cover /tmp, and with it a bucket in a folder there.
+    guard["tmpfs"] = json!(["/tmp:exec"]);
     // A copy must not come back without the simulator.
     guard["restart"] = "on-failure".into();
     file["services"] = json!({ "application": guard, "network": network });

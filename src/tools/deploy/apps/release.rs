@@ -8,16 +8,17 @@ use crate::manifest::{self, Keys};
 use crate::protect::deployed::{self, Input};
 use crate::release::{self, Release};
 use crate::{Published, following, secrets};
-use anyhow::{Context, Result, anyhow, ensure};
+use anyhow::{Context, Result, anyhow};
 use serde_json::Value;
 use std::collections::BTreeSet;
+use std::path::Path;
 use synod_attest::variables::{HASHES_OPTION, SECRET_VARIABLE};
 use synod_audit::compose::{self, Logs};
 use synod_bucket::{Credentials, Location};
 use synod_chain::Roots;
 use synod_chain::pinned::Entry;
+use synod_compose::Application;
 use synod_compose::variables::GATEWAY_DOMAIN;
-use synod_compose::{Application, syntax};
 use synod_wire::{Address, Hash};
 
 const NODES: &str = "SYNOD_GUARD_NODES";
@@ -116,15 +117,20 @@ impl Draft {
             secrets::of_application(folder)?,
             site.path(&app.compose)?,
         );
+        let path = match &app.variables {
+            Some(path) => site.path(path)?,
+            None => compose.with_file_name(".env"),
+        };
         let made = deployed::protect(&Input {
             compose: &compose,
+            variables: &path,
             cluster,
             folder: &folder.path,
             synod_image: &spec.image,
             words: &guard_options(site, app, bucket.as_ref(), &secret)?,
             parse: site.options.parse_guard,
         })?;
-        let (kms_id, mut warnings) = (hex::encode(site.kms_id(app)), made.warnings);
+        let (kms_id, mut warnings) = (hex::encode(site.kms_id(app)), made.warnings.clone());
         // This command gives each CVM the domain of its gateway.
         warnings.retain(|it| !it.starts_with(GATEWAY_DOMAIN));
         // The owner of the cluster needs no warning about its operators.
@@ -137,7 +143,7 @@ impl Draft {
         keys.retain(|_, value| !value.is_null());
         let json = serde_json::to_string(&keys)?;
         manifest::audit(&json, &kms_id, &fixed, None).context("compose-keys")?;
-        let mut given = own_variables(site, app, &made.application, &mut warnings)?;
+        let mut given = own_variables(&made, &path, &mut warnings)?;
         given.extend(bucket.iter().flat_map(Bucket::variables));
         given.extend([
             (SECRET_VARIABLE.to_owned(), secret),
@@ -216,65 +222,22 @@ fn guard_options(
     Ok(words)
 }
 
-/// The values of the variables in the user's file. Like Docker Compose, it looks for `.env` beside that.
+/// The variables that come from the user's files. The application's own stay empty, because their values are among the
+/// packed files, which no provider changes.
 fn own_variables(
-    site: &Site<'_>,
-    app: &App,
-    application: &Application,
+    made: &deployed::Output,
+    path: &Path,
     warnings: &mut Vec<String>,
 ) -> Result<Variables> {
-    let path = match &app.variables {
-        Some(path) => site.path(path)?,
-        None => site.path(&app.compose)?.with_file_name(".env"),
-    };
-    let read = || {
-        env_file::parse(&synod_input::text(&synod_command::owner::read(
-            &path,
-            64 << 10,
-        )?)?)
-    };
-    let given = (app.variables.is_some() || path.exists())
-        .then(read)
-        .transpose();
-    let mut given = given
-        .with_context(|| path.display().to_string())?
-        .unwrap_or_default();
-    let texts = application.file.scalars();
-    // An unset variable arrives empty, which only these two forms take for unset.
-    let has_default = |name: &str| {
-        let forms = [":-", ":+"].map(|it| format!("${{{name}{it}"));
-        let without = |text: &&str| {
-            forms
-                .iter()
-                .fold((*text).to_owned(), |text, it| text.replace(it, ""))
-        };
-        texts.iter().any(|it| without(it) != *it)
-            && texts
-                .iter()
-                .map(without)
-                .all(|it| !syntax::variables(&it).contains(&name))
-    };
-    let names = application.variables.iter().map(String::as_str);
-    let missing = Vec::from_iter(
-        names.filter(|it| *it != GATEWAY_DOMAIN && !given.contains_key(*it) && !has_default(it)),
-    );
-    ensure!(
-        missing.is_empty(),
-        "the compose file needs {}. Set each in {}, if only to an empty value",
-        missing.join(", "),
-        path.display()
-    );
-    given.retain(|name, _| {
-        let is_used = application.variables.contains(name);
-        warnings.extend((!is_used).then(|| {
-            format!(
-                "{name} of {} is not sent, because no service gets it",
-                path.display()
-            )
-        }));
-        is_used
-    });
-    Ok(given)
+    let unused = Vec::from_iter(made.values.names().filter(|it| !made.used.contains(*it)));
+    if !unused.is_empty() {
+        warnings.push(format!(
+            "the compose file does not name these variables of {}: {}",
+            path.display(),
+            unused.join(", ")
+        ));
+    }
+    Ok(made.packed.iter().cloned().collect())
 }
 
 /// One endpoint on each host that the cluster's policy names.

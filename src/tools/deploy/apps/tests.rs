@@ -1,6 +1,6 @@
 //! The tables of applications, their plans, and their files of variables.
 
-use super::env_file::{parse, write};
+use super::env_file::write;
 use super::plan::{Copy, Facts, Step, plan};
 use crate::file::{self, Kind};
 use synod_chain::pinned::Entry;
@@ -119,37 +119,21 @@ fn a_copy_that_may_have_the_only_newest_data_does_not_stop() {
 }
 
 #[test]
-fn variables_keep_their_values_or_are_refused() {
-    let found = parse(
-        "# note\r\nexport A = one two # note\r\nB='$x #\"'\n\nC=\"it's\" # note\nD=\nE=a#b=c",
-    )
-    .unwrap();
-    assert_eq!(
-        Vec::from_iter(found.values()),
-        ["one two", "$x #\"", "it's", "", "a#b=c"]
-    );
-    assert_eq!(
-        write(&found, Kind::Dstack).unwrap(),
-        "A=one two\nB=$x #\"\nC=it's\nD=\nE=a#b=c\n"
-    );
-    assert_eq!(
-        write(&found, Kind::Phala).unwrap(),
-        "A=one two\nB='$x #\"'\nC=`it's`\nD=\nE='a#b=c'\n"
-    );
-    for line in [
-        "secret",
-        "A=$secret",
-        "A=\"secret",
-        "A=\"secret\\n\"",
-        "A='secret'x",
-        "A B=secret",
+fn a_value_that_a_provider_would_change_is_refused() {
+    for (value, passes_dstack, passes_phala) in [
+        ("a b=$c'", true, true),
+        ("pa#ss", true, false),
+        ("'a'", true, false),
+        ("a\\b", false, false),
+        ("a\nb", false, false),
+        (" a", false, false),
+        (&"a".repeat(256 << 10), false, false),
     ] {
-        assert!(
-            !format!("{:#}", parse(line).unwrap_err()).contains("secret"),
-            "{line}"
-        );
+        for (provider, passes) in [(Kind::Dstack, passes_dstack), (Kind::Phala, passes_phala)] {
+            let text = write(&[("A".to_owned(), value.to_owned())].into(), provider).ok();
+            assert_eq!(text, passes.then(|| format!("A={value}\n")), "{value:.9}");
+        }
     }
-    assert!(write(&parse("A=' b'").unwrap(), Kind::Dstack).is_err());
 }
 
 #[test]

@@ -1,88 +1,135 @@
-//! Replaces a variable with its default where the audit allows no variable, as in `image: ${IMAGE:-redis:8}`.
+//! Substitutes the variables in the keys that must be measured, as in `image: ${IMAGE:-redis:8}`.
 
+use super::dotenv::Values;
+use super::interpolation::Interpolation;
+use super::notes::Notes;
+use anyhow::{Result, ensure};
+use std::cell::RefCell;
+use std::collections::BTreeSet;
 use synod_compose::{Yaml, syntax};
 
 /// The keys of a service whose variables are values for its program.
-const KEPT: [&str; 5] = [
-    "command",
-    "entrypoint",
-    "environment",
-    "healthcheck",
-    "labels",
-];
+const KEPT: &str = "command entrypoint environment healthcheck labels post_start pre_stop";
+/// The keys that hold no secret, and so may take a value from `.env`. The others take only defaults.
+const PUBLIC: &str = "container_name cpu_shares cpus depends_on deploy dns domainname env_file expose file group_add \
+    hostname image init mem_limit mem_reservation memswap_limit name network_mode networks platform ports pull_policy \
+    read_only restart scale shm_size stop_grace_period tmpfs ulimits user volumes working_dir";
 
-pub(super) fn apply(file: &mut Yaml, warnings: &mut Vec<String>) {
-    let mut names = Vec::new();
+struct Substitution<'a> {
+    values: &'a Values,
+    /// The variables that Docker Compose or a shell would set.
+    implied: [(&'static str, String); 3],
+    published: BTreeSet<String>,
+    defaulted: BTreeSet<String>,
+    notes: &'a mut Notes,
+}
+
+/// Returns the variables of `values` that it has used. After a problem, an image or a mount keeps its variable, and any
+/// other value is removed.
+pub(super) fn apply(file: &mut Yaml, values: &Values, notes: &mut Notes) -> BTreeSet<String> {
+    let project = file.get("name").text().and_then(syntax::literal);
+    let mut all = Substitution {
+        values,
+        implied: [
+            ("PWD", ".".to_owned()),
+            ("HOME", "~".to_owned()),
+            (
+                "COMPOSE_PROJECT_NAME",
+                project.unwrap_or_else(|| "dstack".to_owned()),
+            ),
+        ],
+        published: BTreeSet::new(),
+        defaulted: BTreeSet::new(),
+        notes,
+    };
     for (section, items) in file.entries_mut() {
         match section.as_str() {
-            "services" => {
-                let keys = items
-                    .entries_mut()
-                    .iter_mut()
-                    .flat_map(|it| it.1.entries_mut());
-                let fixed = keys.filter(|it| !KEPT.contains(&it.0.as_str()));
-                fixed.for_each(|it| replace(&mut it.1, &mut names));
+            "services" | "configs" | "secrets" => {
+                for (name, item) in items.entries_mut() {
+                    let is_kept =
+                        |key: &str| key == "content" || KEPT.split(' ').any(|it| it == key);
+                    for (key, value) in item.entries_mut().iter_mut().filter(|it| !is_kept(&it.0)) {
+                        match key.as_str() {
+                            // Docker Compose ignores an extension, and a CVM builds nothing.
+                            _ if key.starts_with("x-") || key == "develop" => *value = Yaml::Null,
+                            "build" => *value = true.into(),
+                            _ => all.replace(&format!("{name}: {key}"), key, value),
+                        }
+                    }
+                    item.remove_nulls();
+                }
             }
-            "name" | "networks" | "volumes" => replace(items, &mut names),
+            "name" | "networks" | "volumes" => all.replace(section, section, items),
             _ => {}
         }
     }
-    names.sort();
-    names.dedup();
-    if !names.is_empty() {
-        warnings.push(format!(
-            "{}: images, ports, mounts and limits are measured, so they now have the defaults of these variables",
-            names.join(", ")
-        ));
-    }
-}
-
-fn replace(value: &mut Yaml, names: &mut Vec<String>) {
-    match value {
-        Yaml::Null => {}
-        Yaml::Plain(text) | Yaml::Text(text) => {
-            if let Some(fixed) = with_defaults(text) {
-                names.extend(syntax::variables(text).into_iter().map(str::to_owned));
-                *text = fixed;
-            }
-        }
-        Yaml::List(items) => items.iter_mut().for_each(|it| replace(it, names)),
-        Yaml::Map(entries) => entries.iter_mut().for_each(|it| replace(&mut it.1, names)),
-    }
-}
-
-/// `None` unless every variable has the form `${NAME:-DEFAULT}` or `${NAME-DEFAULT}`. A default may have variables too.
-fn with_defaults(text: &str) -> Option<String> {
-    let (mut fixed, mut open, mut chars) = (String::new(), 0_usize, text.chars().peekable());
-    while let Some(c) = chars.next() {
-        match c {
-            '$' if chars.next_if_eq(&'$').is_some() => fixed += "$$",
-            '$' => {
-                chars.next_if_eq(&'{')?;
-                while chars
-                    .next_if(|it| it.is_ascii_alphanumeric() || *it == '_')
-                    .is_some()
-                {}
-                chars.next_if_eq(&':');
-                chars.next_if_eq(&'-')?;
-                open += 1;
-            }
-            '}' if open > 0 => open -= 1,
-            _ => fixed.push(c),
-        }
-    }
-    (open == 0).then_some(fixed)
-}
-
-#[test]
-fn only_variables_with_a_default_are_replaced() {
-    for (text, expected) in [
-        ("${IMAGE:-redis:8}", Some("redis:8")),
-        ("${A-${B:-80}}:80$$}", Some("80:80$$}")),
-        ("${A:-$B}", None),
-        ("${A:?set it}", None),
-        ("${A:-1", None),
+    for (names, source) in [
+        (&all.defaulted, "the defaults of these variables"),
+        (&all.published, "the values of these variables"),
     ] {
-        assert_eq!(with_defaults(text).as_deref(), expected, "{text}");
+        if !names.is_empty() {
+            all.notes.warnings.push(format!(
+                "{}: images, ports, mounts and limits are measured, so the public file has {source}",
+                Vec::from_iter(names.iter().map(String::as_str)).join(", ")
+            ));
+        }
+    }
+    all.published
+}
+
+impl Substitution<'_> {
+    fn replace(&mut self, place: &str, key: &str, value: &mut Yaml) {
+        match value {
+            Yaml::Plain(text) | Yaml::Text(text) if syntax::literal(text).is_none() => {
+                let expanded = self.expand(key, text);
+                match self.notes.check(place, expanded) {
+                    Some(literal) => *text = syntax::escape(&literal),
+                    None if ["image", "volumes"].contains(&key) => {}
+                    None => *value = Yaml::Null,
+                }
+            }
+            Yaml::Null | Yaml::Plain(_) | Yaml::Text(_) => {}
+            Yaml::List(items) => {
+                items.iter_mut().for_each(|it| self.replace(place, key, it));
+                items.retain(|it| !it.is_null());
+            }
+            Yaml::Map(entries) => entries
+                .iter_mut()
+                .for_each(|it| self.replace(place, key, &mut it.1)),
+        }
+    }
+
+    fn expand(&mut self, key: &str, text: &str) -> Result<String> {
+        let used = RefCell::new(BTreeSet::new());
+        let lookup = |name: &str| {
+            used.borrow_mut().insert(name.to_owned());
+            let implied = self
+                .implied
+                .iter()
+                .find(|it| it.0 == name)
+                .map(|it| it.1.clone());
+            self.values.get(name).ok()?.or(implied)
+        };
+        let mut interpolation = Interpolation::new(&lookup);
+        let (literal, unset) = (interpolation.expand(text)?, interpolation.unset);
+        let is_public = PUBLIC.split(' ').any(|it| it == key);
+        for name in used.take() {
+            let is_set = self.values.get(&name)?.is_some();
+            ensure!(
+                is_public || !is_set && !unset.contains(&name),
+                "this key is measured, so the value of {name} would be public. Write a literal value"
+            );
+            if is_set {
+                self.published.insert(name);
+            } else if !unset.contains(&name) && self.implied.iter().all(|it| it.0 != name) {
+                self.defaulted.insert(name);
+            }
+        }
+        let unset = Vec::from_iter(unset).join(", ");
+        ensure!(
+            unset.is_empty(),
+            "{text} is measured, and needs a value now. Set {unset} in .env, or write a literal value"
+        );
+        Ok(literal)
     }
 }

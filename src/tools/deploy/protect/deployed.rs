@@ -1,19 +1,26 @@
 //! Protects the compose file of an `[app.NAME]`, as `synod compose protect` does for a whole application.
 
-use super::{HEADER, flags, image, previous_output, read_text, require_passed, whole};
+use super::dotenv::Values;
+use super::notes::Notes;
+use super::{
+    HEADER, flags, image, local, platform, previous_output, read_text, require_passed, source,
+    whole,
+};
 use crate::Published;
 use crate::provider::{COMPOSE_JSON, COMPOSE_YAML};
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use synod_audit::compose::application::client::{Client, Flags, Kind};
-use synod_audit::compose::application::{self, Yaml, outer};
+use synod_audit::compose::application::outer;
 use synod_compose::Application;
 
 pub(crate) struct Input<'a> {
     pub compose: &'a Path,
+    /// The file with the values of the variables. Only the default, `.env`, may be missing.
+    pub variables: &'a Path,
     pub cluster: &'a Published,
     /// It has the last output, if there is one.
     pub folder: &'a Path,
@@ -29,6 +36,12 @@ pub(crate) struct Output {
     pub yaml: String,
     pub flags: Flags,
     pub application: Application,
+    /// The variables that carry the files and the application's own variables.
+    pub packed: Vec<(String, String)>,
+    /// All that the file of variables has.
+    pub values: Values,
+    /// The names among `values` that the application uses.
+    pub used: BTreeSet<String>,
     pub summary: Vec<String>,
     pub warnings: Vec<String>,
 }
@@ -84,7 +97,9 @@ pub(crate) fn protect(input: &Input<'_>) -> Result<Output> {
 
 fn generate(input: &Input<'_>) -> Result<Output> {
     let (place, folder) = (input.compose.to_string_lossy(), input.folder);
-    let file = Yaml::parse(&read_text("`compose`", &place)?).context(place.to_string())?;
+    let beside = input.compose.with_file_name("");
+    let file =
+        source::read(&read_text("`compose`", &place)?, &beside).context(place.to_string())?;
     let previous = previous_output(
         input.compose,
         &folder.join(COMPOSE_JSON),
@@ -93,21 +108,25 @@ fn generate(input: &Input<'_>) -> Result<Output> {
     let known = RefCell::new(Images::load(folder));
     let plan = whole::Plan {
         deployment: input.cluster,
-        folder: &input.compose.with_file_name(""),
+        folder: &beside,
         synod_image: input.synod_image,
         words: input.words,
-        secret: folder,
+        secret: &folder.join(crate::secrets::SECRET),
+        variables: Some(input.variables),
         previous: &previous,
         inspect: &|image| known.borrow_mut().inspect(image),
         addresses: whole::Addresses::OnlyInVariables,
         clients: whole::Clients::Remote,
     };
-    let mut warnings = Vec::new();
-    let file = whole::protect(file, &plan, &mut warnings).context(place.to_string())?;
+    let mut notes = Notes::default();
+    let whole = whole::protect(file, &plan, &mut notes);
+    let whole = notes.require(&place, whole)?;
     // These concern options that the user has typed. Here they come from the file and the cluster.
-    warnings.retain(|it| !it.starts_with("--"));
-    let yaml = format!("{HEADER}{file}");
-    let summary = require_passed(application::review(&yaml), &place, &mut warnings)?;
+    notes.warnings.retain(|it| !it.starts_with("--"));
+    let (file, yaml) = (&whole.outer, format!("{HEADER}{}", whole.outer));
+    let summary = require_passed(&yaml, &place, &mut notes)?;
+    let mut warnings = notes.warnings;
+    warnings.extend(platform::check_with_engine(&whole.application, &place)?);
     let flags = Client::read(Kind::Guard, file.get("services").get(outer::SERVICE))?.flags;
     ensure!(
         !flags.contains_key("bucket") || input.words.iter().any(|it| it.starts_with("--bucket=")),
@@ -126,11 +145,14 @@ fn generate(input: &Input<'_>) -> Result<Output> {
             .map(|_| ("rpc".to_owned(), Some("https://rpc.example".to_owned()))),
     );
     (input.parse)(Kind::Guard, &complete)?;
-    let application = Application::parse(flags::value(&flags, "compose").unwrap_or_default())?;
+    local::store(&whole.files, &folder.join("files"))?;
     Ok(Output {
         yaml,
         flags,
-        application,
+        used: &whole.published | &whole.application.variables,
+        application: whole.application,
+        packed: whole.packed,
+        values: whole.values,
         summary,
         warnings,
     })

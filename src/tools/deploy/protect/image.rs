@@ -41,7 +41,7 @@ pub(super) fn pin(image: &str, inspect: Inspect<'_>) -> Result<String> {
     }
     ensure!(
         !image.contains('$'),
-        "image {image} uses a variable, which the host can set. Write a literal value"
+        "image {image} uses a variable, but it is measured. Write a literal value"
     );
     ensure!(
         !image.contains('@'),
@@ -63,6 +63,16 @@ pub(super) fn pin(image: &str, inspect: Inspect<'_>) -> Result<String> {
              {image}@sha256:DIGEST"
         ),
     }
+}
+
+/// Stands for an image that could not be pinned, so that a run can go on to further problems. It is never written.
+pub(super) fn placeholder(image: &str) -> String {
+    let is_plain = !image.is_empty() && !image.contains(['$', '@']);
+    format!(
+        "{}@sha256:{}",
+        if is_plain { image } else { "unknown" },
+        "0".repeat(64)
+    )
 }
 
 /// What Docker would start, in the text of a Docker Compose file.

@@ -69,16 +69,31 @@ fn add_options(file: &mut Yaml, name: &str, default: Option<&[String]>) -> Resul
     let missing = Vec::from_iter(
         rules.filter(|it| !server.follows(it) && server.option(it.option).is_none()),
     );
-    if missing.is_empty() || !server.takes_options() {
-        return Ok(());
-    }
+    let options = missing
+        .iter()
+        .flat_map(|it| [format!("--{}", it.option), it.safe[0].to_owned()]);
+    let (options, takes_options) = (Vec::from_iter(options), server.takes_options());
     let service = file.entry("services").entry(name);
-    let mut words = syntax::words(service.get("command")).context("command")?;
-    words.extend(
-        missing
-            .iter()
-            .flat_map(|it| [format!("--{}", it.option), it.safe[0].to_owned()]),
-    );
+    let mut words = match syntax::words(service.get("command")) {
+        Ok(words) if !options.is_empty() => words,
+        Err(why) if !options.is_empty() && takes_options => return Err(why.context("command")),
+        _ => return Ok(()),
+    };
+    match &mut words[..] {
+        _ if takes_options => words.extend(options),
+        [_, option, script] if option == "-c" && is_only_server(script) => {
+            *script += &format!(" {}", options.join(" "))
+        }
+        _ => return Ok(()),
+    }
     service.set("command", Yaml::list(words));
     Ok(())
+}
+
+/// Whether a shell's script only starts the server with options, so that further ones can follow.
+fn is_only_server(script: &str) -> bool {
+    let mut words = script.split_whitespace().skip_while(|it| *it == "exec");
+    words.next().is_some_and(|it| REDIS.servers.contains(&it))
+        && words.next().is_none_or(|it| it.starts_with("--"))
+        && !script.contains([';', '&', '|', '<', '>', '#', '\n'])
 }

@@ -3,7 +3,8 @@
 use super::flags::{set_default, value};
 use super::image::{self, Inspect, Start};
 use super::network;
-use anyhow::{Context, Result, bail, ensure};
+use super::notes::Notes;
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use std::net::SocketAddr;
 use synod_audit::compose::application::Yaml;
 use synod_audit::compose::application::client::{Flags, Kind, set_variables, words};
@@ -28,11 +29,7 @@ pub(super) struct Plan<'a> {
 }
 
 /// Pins every image and host name, and removes what a measured file does not need.
-pub(super) fn prepare(
-    file: &mut Yaml,
-    inspect: Inspect<'_>,
-    warnings: &mut Vec<String>,
-) -> Result<()> {
+pub(super) fn prepare(file: &mut Yaml, inspect: Inspect<'_>, notes: &mut Notes) {
     let keys = |map: &Yaml| Vec::from_iter(map.entries().iter().map(|it| it.0.clone()));
     for key in keys(file)
         .iter()
@@ -40,44 +37,53 @@ pub(super) fn prepare(
     {
         file.remove(key);
     }
-    for name in keys(file.get("services")) {
-        let service = file.entry("services").entry(&name);
-        ensure!(
-            service.get("extends").is_null(),
-            "service {name}: `extends` is not supported. Use a YAML anchor"
-        );
-        let image = service
-            .get("image")
-            .text()
-            .context("it names no image. Push one, and add it as `image`");
-        let pinned = image.and_then(|it| image::pin(it, inspect)).map_err(|why| {
-            match service.get("build").is_null() {
-                true => why,
-                false => anyhow::anyhow!(
-                    "a CVM builds nothing. Build and push its image, and name that as `image`"
-                ),
-            }
-        });
-        service.set("image", pinned.with_context(|| format!("service {name}"))?);
+    for (name, service) in file.entry("services").entries_mut() {
+        let pinned = notes.check(&format!("service {name}"), pin(name, service, inspect));
+        let placeholder = image::placeholder(service.get("image").text().unwrap_or_default());
+        service.set("image", pinned.unwrap_or(placeholder));
         // dstack has no build context, and would try to build.
         service.remove("build");
-        pin_hostname(&name, service);
+        pin_hostname(name, service);
+    }
+}
+
+fn pin(name: &str, service: &Yaml, inspect: Inspect<'_>) -> Result<String> {
+    let push = format!("`docker compose build {name} && docker compose push {name}`");
+    match (service.get("image").text(), service.get("build").is_null()) {
+        (None, true) => bail!("it names no image. Add one as `image`"),
+        (None, false) => bail!("a CVM builds nothing. Add `image: REGISTRY/{name}:1` beside `build`, and run {push}"),
+        (Some(image), false) if !image.contains(['$', '@']) => image::pin(image, inspect).map_err(|_| {
+            anyhow!(
+                "a CVM builds nothing, and Docker knows no digest of {image}. Run {push}, or `docker pull {image}` if it \
+                 is in a registry already"
+            )
+        }),
+        (Some(image), _) => image::pin(image, inspect),
+    }
+}
+
+/// Turns each command with a variable into a list, because the host may set variables beside a single service.
+pub(super) fn split_commands(file: &mut Yaml, notes: &mut Notes) {
+    for (name, service) in file.entry("services").entries_mut() {
         for key in ["entrypoint", "command"] {
-            if service
+            let has_variable = service
                 .get(key)
                 .text()
-                .is_some_and(|it| !syntax::variables(it).is_empty())
-            {
-                let words = syntax::words(service.get(key))
-                    .with_context(|| format!("service {name}: {key}"))?;
+                .is_some_and(|it| !syntax::variables(it).is_empty());
+            let words = has_variable.then(|| {
+                notes.check(
+                    &format!("service {name}: {key}"),
+                    syntax::words(service.get(key)),
+                )
+            });
+            if let Some(words) = words.flatten() {
                 service.set(key, Yaml::list(words));
-                warnings.push(format!(
+                notes.warnings.push(format!(
                     "{name}: {key} is now a list, so that a variable cannot add arguments"
                 ));
             }
         }
     }
-    Ok(())
 }
 
 /// Each start creates new containers, and Docker names each one's host at random. Programs such as RabbitMQ find their

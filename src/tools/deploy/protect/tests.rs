@@ -1,6 +1,7 @@
 //! What `synod compose protect` writes, and what `synod compose` says about each edit of it.
 
 mod databases;
+mod files;
 mod hazards;
 mod variables;
 mod whole;

@@ -3,7 +3,8 @@
 //! It runs the file that `protect` would write, with this machine's sockets and ports. The nodes listen only on
 //! loopback, so it relays their ports to the copy's own Docker network.
 
-use super::{Options, audit, image, read_text, whole};
+use super::notes::Notes;
+use super::{Options, audit, image, read_text, source, whole};
 use crate::Published;
 use anyhow::{Context, Result, ensure};
 use std::fs::{self, File};
@@ -41,16 +42,9 @@ pub fn run(options: &Options) -> Result<()> {
     );
     fs::create_dir_all(&work)?;
     let place = options.file.to_string();
-    let file = Yaml::parse(&read_text("FILE", &options.file)?).context(place.clone())?;
     let folder = input.with_file_name("");
-    let name = file
-        .get("name")
-        .text()
-        .or(folder.file_name().and_then(|it| it.to_str()));
-    let name = name
-        .unwrap_or(SERVICE)
-        .to_ascii_lowercase()
-        .replace(|c: char| !c.is_ascii_alphanumeric(), "-");
+    let file = source::read(&read_text("FILE", &options.file)?, &folder).context(place.clone())?;
+    let name = name_of(&file, &folder);
     let own_binary = format!("synod@sha256:{}", "0".repeat(64));
     let synod_image = image::pin(
         options.synod_image.as_ref().unwrap_or(&own_binary),
@@ -60,7 +54,7 @@ pub fn run(options: &Options) -> Result<()> {
         "--owner=0x{}",
         hex::encode(synod_devchain::DEV_ADDRESSES[0])
     );
-    let (secret, mut warnings) = (work.join("variables.secret"), Vec::new());
+    let (secret, mut notes) = (work.join("variables.secret"), Notes::default());
     let plan = whole::Plan {
         deployment: &deployment,
         folder: &folder,
@@ -71,13 +65,16 @@ pub fn run(options: &Options) -> Result<()> {
         ]
         .concat(),
         secret: &secret,
+        variables: None,
         previous: &Yaml::Null,
         inspect: &image::docker,
         addresses: whole::Addresses::AsDefaults,
         clients: whole::Clients::Local,
     };
-    let mut outer = whole::protect(file, &plan, &mut warnings).context(place.clone())?;
-    audit(options, &outer, SERVICE, &place, &mut warnings)?;
+    let whole = whole::protect(file, &plan, &mut notes);
+    let whole = notes.require(&place, whole)?;
+    audit(options, &whole.outer, SERVICE, &place, &mut notes)?;
+    let (mut outer, mut warnings) = (whole.outer, notes.warnings);
     if options.synod_image.is_none() {
         use_own_binary(&mut outer, &own_binary, &mut warnings)?;
     }
@@ -89,6 +86,7 @@ pub fn run(options: &Options) -> Result<()> {
         project: format!("synod-trial-{name}-{number}"),
         file: work.join(format!("{name}-{number}.yaml")),
         secret: fs::read_to_string(&secret)?,
+        files: whole.packed,
         folder,
     };
     for (public, local) in localise(&mut outer, &agent, &copy.project)? {
@@ -97,6 +95,16 @@ pub fn run(options: &Options) -> Result<()> {
         ))?;
     }
     synod_command::runtime::block_on(copy.run(outer, &deployment.urls()))?
+}
+
+fn name_of(file: &Yaml, folder: &Path) -> String {
+    let name = file
+        .get("name")
+        .text()
+        .or(folder.file_name().and_then(|it| it.to_str()));
+    name.unwrap_or(SERVICE)
+        .to_ascii_lowercase()
+        .replace(|c: char| !c.is_ascii_alphanumeric(), "-")
 }
 
 /// The lowest number that no running copy has. It is held until the file is closed.
@@ -192,6 +200,8 @@ struct Trial {
     /// The folder of the user's file, where Docker Compose looks for `.env`.
     folder: PathBuf,
     secret: String,
+    /// The variables that carry the files.
+    files: Vec<(String, String)>,
 }
 
 impl Trial {
@@ -259,6 +269,7 @@ impl Trial {
             .arg("--file")
             .arg(&self.file);
         command.args(words).env(SECRET_VARIABLE, self.secret.trim());
+        command.envs(self.files.iter().cloned());
         command
     }
 }

@@ -1,15 +1,20 @@
 //! Writes the outer and the inner file of a whole application.
 
+use super::dotenv::{Format, Values};
 use super::flags::{self, set_default, value};
 use super::image::{self, Inspect};
-use super::{changes, defaults, redis, services, volumes};
+use super::local::{self, Local};
+use super::notes::Notes;
+use super::{changes, defaults, environment, platform, redis, services, volumes};
 use crate::Published;
 use anyhow::{Context, Result, bail, ensure};
 use std::collections::BTreeSet;
 use std::path::Path;
 use synod_attest::variables::HASHES_OPTION;
 use synod_audit::compose::application::client::{Client, Flags, Kind};
-use synod_audit::compose::application::{outer, programs};
+use synod_audit::compose::application::{DEVELOPMENT_CHAIN, outer, programs};
+use synod_compose::databases::{self, Findings};
+use synod_compose::files::{self, Content, Files};
 use synod_compose::presets::REDIS;
 use synod_compose::settings::{KEY, Settings, Storage};
 use synod_compose::syntax::{Mount, Source};
@@ -17,6 +22,9 @@ use synod_compose::{Application, Risk, Yaml, paths, ports};
 
 /// dstack's guest has this release of Docker, so its kernel has what the engine needs.
 const ENGINE: &str = "docker:26.1-dind";
+
+/// The key of the salts. It is beside the secret of the variables.
+const SALT_KEY: &str = "files.key";
 
 /// Docker Compose would merge these into the file beside them.
 const OVERRIDES: [&str; 4] = [
@@ -35,6 +43,9 @@ pub(super) struct Plan<'a> {
     pub words: &'a [String],
     /// The file with the secret of the variables, unless the user or the earlier output names one. It need not exist.
     pub secret: &'a Path,
+    /// The file with the values of the variables, if this run sends them all. Otherwise `.env` is read if it exists, and
+    /// the owner sends the rest.
+    pub variables: Option<&'a Path>,
     pub previous: &'a Yaml,
     pub inspect: Inspect<'a>,
     pub addresses: Addresses,
@@ -65,27 +76,123 @@ struct Earlier<'a> {
     application: Option<Application>,
 }
 
-/// Returns the outer file.
-pub(super) fn protect(mut file: Yaml, plan: &Plan<'_>, warnings: &mut Vec<String>) -> Result<Yaml> {
+/// A protected application.
+pub(super) struct Whole {
+    pub outer: Yaml,
+    pub application: Application,
+    pub files: Files,
+    /// The variables that carry `files`.
+    pub packed: Vec<(String, String)>,
+    /// All that `.env` has.
+    pub values: Values,
+    /// The variables of `.env` whose values are in the measured file.
+    pub published: BTreeSet<String>,
+}
+
+/// Goes on after a problem as far as it can, so the result is valid only if `notes` has none.
+pub(super) fn protect(mut file: Yaml, plan: &Plan<'_>, notes: &mut Notes) -> Result<Whole> {
     let mut settings = Settings::read(&file)?;
+    ensure!(
+        settings.files.is_empty(),
+        "{KEY}: this command writes `files` itself. Remove it"
+    );
     let earlier = earlier(plan.previous)?;
-    remove_profiles(&mut file, warnings);
+    remove_profiles(&mut file, &mut notes.warnings);
     ensure!(
         !file.get("services").entries().is_empty(),
         "the file has no services. Pass the application's Docker Compose file"
     );
-    defaults::apply(&mut file, warnings);
-    check_references(&file)?;
-    check_overrides(&file, plan.folder, warnings)?;
-    services::prepare(&mut file, plan.inspect, warnings)?;
-    volumes::name_all(&mut file, plan.folder, plan.inspect, warnings)?;
-    let mut flags = choose_flags(plan, earlier.as_ref().map(|it| &it.client), warnings)?;
+    let (mut values, dotenv) = (Values::default(), plan.folder.join(".env"));
+    let path = plan.variables.unwrap_or(&dotenv);
+    if path.is_file() || path != dotenv {
+        values.read(path, Format::Dotenv, &Values::default())?;
+    }
+    let published = defaults::apply(&mut file, &values, notes);
+    let files = collect(&mut file, &values, &settings, plan, notes)?;
+    settings.files = files.hashes()?;
+    let packed = notes.check("files", files.pack()).unwrap_or_default();
+    let (outer, application) = wrap(file, settings, &files, earlier, plan, notes)?;
+    check_revealed(&application, &files, notes);
+    Ok(Whole {
+        outer,
+        application,
+        files,
+        packed,
+        values,
+        published,
+    })
+}
+
+/// Brings the services into the form that guard runs, and returns what comes along with them.
+fn collect(
+    file: &mut Yaml,
+    values: &Values,
+    settings: &Settings,
+    plan: &Plan<'_>,
+    notes: &mut Notes,
+) -> Result<Files> {
+    platform::check_references(file, notes);
+    platform::check_ports(file, notes);
+    platform::own_networks(file, notes);
+    let overrides = check_overrides(file, plan.folder, &mut notes.warnings);
+    notes.check("volumes", overrides);
+    services::prepare(file, plan.inspect, notes);
+    let mut local = Local::new(plan.folder, plan.secret);
+    volumes::name_all(file, &mut local, plan.inspect, notes);
+    local.add_configs(file, notes);
+    let mut files = local.files;
+    environment::take_env_files(file, plan.folder, values, &mut files, notes);
+    let is_development = plan.deployment.flag("chain-id") == Some(&DEVELOPMENT_CHAIN.to_string());
+    if !is_development && !settings.risks.contains(&Risk::PublicSecrets) {
+        environment::remove_default_passwords(file, values, notes);
+        environment::take_passwords(file, &mut files, notes);
+    }
+    volumes::add_moved_data_folders(file, &files, plan.inspect);
+    if let Some(path) = plan.variables {
+        environment::require_values(file, values, path, notes);
+    }
+    if plan.variables.is_some() || values.names().next().is_some() {
+        environment::take_dotenv(file, values, &mut files, notes);
+    }
+    local::salt(&mut files, &plan.secret.with_file_name(SALT_KEY))?;
+    Ok(files)
+}
+
+/// Repeats the audit of the databases with the private files and variables, which only the owner can see.
+fn check_revealed(application: &Application, files: &Files, notes: &mut Notes) {
+    let mut findings = Findings::default();
+    databases::find(
+        &files.reveal(&application.file),
+        &application.settings,
+        &mut findings,
+    );
+    notes.problems.extend(findings.faults);
+}
+
+/// Returns the outer file and the inner one.
+fn wrap(
+    mut file: Yaml,
+    mut settings: Settings,
+    files: &Files,
+    earlier: Option<Earlier<'_>>,
+    plan: &Plan<'_>,
+    notes: &mut Notes,
+) -> Result<(Yaml, Application)> {
+    let mut flags = choose_flags(
+        plan,
+        earlier.as_ref().map(|it| &it.client),
+        &mut notes.warnings,
+    )?;
     let kept_engine = earlier
         .as_ref()
         .and_then(|it| it.application.as_ref()?.settings.engine.as_deref());
     let engine = settings.engine.as_deref().or(kept_engine).unwrap_or(ENGINE);
-    settings.engine =
-        Some(image::pin(engine, plan.inspect).context("the private engine (`engine` in x-synod)")?);
+    platform::check_keys(&file, engine, notes);
+    let pinned = notes.check(
+        "the private engine (`engine` in x-synod)",
+        image::pin(engine, plan.inspect),
+    );
+    settings.engine = Some(pinned.unwrap_or_else(|| image::placeholder(engine)));
     let has_same_data = |it: &&Earlier<'_>| {
         ["chain-id", "contract", "counter"]
             .iter()
@@ -93,14 +200,19 @@ pub(super) fn protect(mut file: Yaml, plan: &Plan<'_>, warnings: &mut Vec<String
     };
     let same_data = earlier.as_ref().filter(has_same_data);
     if let Some(earlier) = same_data {
-        settings.adopt = adopted(earlier, &file, settings.adopt.take(), warnings)?;
-        refuse_emptied(earlier, plan.previous, &file, &settings)?;
+        settings.adopt = adopted(earlier, &file, settings.adopt.take(), &mut notes.warnings)?;
+        notes.check(
+            "volumes",
+            refuse_emptied(earlier, plan.previous, &file, &settings),
+        );
     }
     secure_databases(&mut file, settings, plan)?;
     let text = format!("\n{file}");
     let application = Application::parse(&text)?;
     if let Some(before) = same_data.and_then(|it| it.application.as_ref()) {
-        warnings.extend(abandoned(before, &application)?);
+        let unused = notes.check("volumes", abandoned(before, &application));
+        notes.warnings.extend(unused.into_iter().flatten());
+        notes.problems.extend(filled(before, files));
     }
     if !flags.contains_key(HASHES_OPTION) {
         set_default(
@@ -111,15 +223,17 @@ pub(super) fn protect(mut file: Yaml, plan: &Plan<'_>, warnings: &mut Vec<String
     }
     if let Some(mut earlier) = earlier.map(|it| it.client.flags) {
         earlier.retain(|name, _| name != "compose" && name != "dir");
-        warnings.extend(flags::changes(&earlier, &flags));
+        notes.warnings.extend(flags::changes(&earlier, &flags));
     }
     if plan.addresses == Addresses::OnlyInVariables {
         flags.retain(|name, _| name != "node" && name != "rpc");
     }
     set_default(&mut flags, "compose", text);
     let outer = outer::file(&application, plan.synod_image, flags)?;
-    warnings.extend(changes::between(plan.previous, &outer));
-    Ok(outer)
+    notes
+        .warnings
+        .extend(changes::between(plan.previous, &outer));
+    Ok((outer, application))
 }
 
 /// Docker Compose merges an override file into the main one, but only the main one is measured. Fails if the application
@@ -288,38 +402,6 @@ fn remove_profiles(file: &mut Yaml, warnings: &mut Vec<String>) {
     }
 }
 
-/// Finds the mistakes that Docker Compose would first report in a CVM.
-fn check_references(file: &Yaml) -> Result<()> {
-    let is_plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || "-_".contains(c);
-    ensure!(
-        file.get("name")
-            .text()
-            .is_none_or(|it| it.chars().all(is_plain)),
-        "`name` takes only lower-case letters, digits, dashes and underscores"
-    );
-    for (name, service) in file.get("services").entries() {
-        for (key, section) in [("depends_on", "services"), ("networks", "networks")] {
-            let is_required = |it: &&(String, Yaml)| {
-                it.1.get("required").is_null() || it.1.get("required").is_true()
-            };
-            let mapped = service
-                .get(key)
-                .entries()
-                .iter()
-                .filter(is_required)
-                .map(|it| it.0.as_str());
-            for other in mapped.chain(service.get(key).items().iter().filter_map(Yaml::text)) {
-                ensure!(
-                    other == "default"
-                        || file.get(section).entries().iter().any(|it| it.0 == other),
-                    "{name}: `{key}` names {other}, which is not among the `{section}`, or has a profile. Add it, or remove the name"
-                );
-            }
-        }
-    }
-    Ok(())
-}
-
 /// The volume that takes over the files of `--dir`. It stays in later outputs, because a restore can bring them back.
 fn adopted(
     earlier: &Earlier<'_>,
@@ -356,6 +438,20 @@ fn adopted(
         "the first start moves {dir} of {service} into the volume {name}, and the earlier output then no longer runs"
     ));
     Ok(Some(name))
+}
+
+/// Reports a volume of the earlier output whose folder on this machine was empty and now has files. A local run of the
+/// application leaves such files, and they must not join the deployed data.
+fn filled<'a>(before: &'a Application, files: &'a Files) -> impl Iterator<Item = String> + 'a {
+    let names = before.volumes.iter().map(|it| &it.name);
+    names.filter_map(|name| {
+        let item = format!("{}{name}", files::VOLUME);
+        let has_files = files.0.get(&item)?.entries.iter().any(|it| it.content != Content::Folder);
+        (has_files && !before.settings.files.contains_key(&item)).then(|| format!(
+            "the folder of the volume {name} was empty in the earlier output, and its files would now join the deployed \
+             data. Move them away, or add :ro to its mounts if the services only read them"
+        ))
+    })
 }
 
 fn abandoned(before: &Application, now: &Application) -> Result<Vec<String>> {

@@ -5,7 +5,7 @@ use super::client::{self, Flags};
 use super::layout::{self, FOLDER, INSTALLED, INSTALLER, SOCKET};
 use anyhow::{Context, Result, ensure};
 use std::net::SocketAddr;
-use synod_compose::{Application, Yaml, paths};
+use synod_compose::{Application, Yaml, files, paths};
 
 pub const SERVICE: &str = "application";
 /// The volume beneath guard's mount.
@@ -28,6 +28,12 @@ pub fn file(application: &Application, synod_image: &str, mut flags: Flags) -> R
     application
         .variables
         .iter()
+        .map(String::as_str)
+        .chain(
+            files::VARIABLES
+                .into_iter()
+                .filter(|_| !application.settings.files.is_empty()),
+        )
         .for_each(|name| _ = service.entry("environment").entry(name));
     client::set_variables(&mut service, "SYNOD_GUARD", &mut flags);
     let ports = application.ports.iter().map(|it| it.public).chain([health]);

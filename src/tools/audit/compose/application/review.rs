@@ -5,10 +5,13 @@ use std::collections::BTreeSet;
 use std::fmt::Display;
 use synod_compose::Risk;
 use synod_compose::databases::Findings;
+use synod_compose::files::Hashes;
 use synod_compose::settings::Settings;
 
 /// The label of an unsafe choice in the summary.
 pub(crate) const UNSAFE: &str = "UNSAFE";
+/// The label of what the owner supplies in private, and could be code.
+pub(crate) const UNAUDITED: &str = "unaudited";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Severity {
@@ -31,6 +34,10 @@ pub struct Review {
     pub platforms: Option<BTreeSet<&'static str>>,
     /// Whether the cluster is on the development chain, where nothing is secret.
     pub is_development: bool,
+    /// The files that travel with the variables of a whole application.
+    pub files: Hashes,
+    /// Whether a check covers every variable, so that only the owner can put code into one.
+    pub(super) has_only_owners_variables: bool,
     /// The unsafe choices that the file names.
     pub(super) accepted: BTreeSet<Risk>,
 }
@@ -57,6 +64,17 @@ impl Review {
         match self.accepted.contains(&risk) {
             true => self.warn(place, reason),
             false => self.error(place, format!("{reason}. {}", risk.advice())),
+        }
+    }
+
+    /// Reports a variable that can be code. `reason` is the error for the case that the host can set it.
+    pub(super) fn code_in_variable(&mut self, place: &str, reason: impl Display) {
+        if !self.has_only_owners_variables {
+            return self.error(place, reason);
+        }
+        let line = format!("{UNAUDITED:14}{place}: a variable of the owner can be code");
+        if !self.summary.contains(&line) {
+            self.summary.push(line);
         }
     }
 

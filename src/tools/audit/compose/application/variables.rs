@@ -1,15 +1,18 @@
 //! Audits an application's variables. dstack encrypts them, but does not measure them, so the host can set any that
-//! `allowed_envs` lists. They may be values for a program, but may choose neither code nor mounts.
+//! `allowed_envs` lists. They may be values for a program, but may not choose mounts. They may be code only in a whole
+//! application whose guard authenticates them.
 
 use super::client::{Client, Kind};
 use super::review::Review;
 use std::collections::BTreeSet;
 use synod_compose::syntax::{self, variables};
-use synod_compose::{Risk, Yaml};
+use synod_compose::{Risk, Yaml, files};
 
 /// Synod verifies what it gets from these.
-const VERIFIED: [&str; 10] = [
+const VERIFIED: [&str; 12] = [
     synod_attest::variables::SECRET_VARIABLE,
+    files::VARIABLES[0],
+    files::VARIABLES[1],
     "SYNOD_GUARD_APPROVAL",
     "SYNOD_GUARD_BUCKET_KEY_ID",
     "SYNOD_GUARD_BUCKET_SECRET",
@@ -82,10 +85,11 @@ fn service(name: &str, service: &Yaml, review: &mut Review) {
             "command" | "entrypoint"
                 if value.text().is_some_and(|it| !variables(it).is_empty()) =>
             {
-                review.error(
+                review.code_in_variable(
                     &place,
                     "the host could add arguments through a variable. Write a list of words",
                 );
+                allow(value, review);
             }
             // Most entrypoints run their first argument, unless it is an option.
             "command" => {
@@ -112,6 +116,16 @@ fn service(name: &str, service: &Yaml, review: &mut Review) {
                 };
                 command(&place, &words, review);
                 allow(value, review);
+            }
+            "post_start" | "pre_stop" if review.has_only_owners_variables => {
+                for (key, value) in value.items().iter().flat_map(Yaml::entries) {
+                    match key.as_str() {
+                        "command" | "environment" => {
+                            command(&place, &[&value.scalars().join(" ")], review);
+                        }
+                        _ => forbid(&place, value, review),
+                    }
+                }
             }
             "labels" | "ports" => allow(value, review),
             _ if key.starts_with("x-") => {}
@@ -141,7 +155,7 @@ fn command(place: &str, words: &[&str], review: &mut Review) {
         for name in variables(word) {
             if index == 0 || is_script(&words[..index], word) {
                 let why = format!("the host could run its own code through {name}");
-                review.error(
+                review.code_in_variable(
                     place,
                     format!("{why}. Put it in `environment`, and let a shell read \"$${name}\""),
                 );
@@ -183,11 +197,6 @@ fn is_script(before: &[&str], word: &str) -> bool {
 
 /// Whether a service may run this item of `configs` or `secrets`, which is `section`.
 fn is_run(file: &Yaml, section: &str, name: &str) -> bool {
-    let folder = if section == "secrets" {
-        "/run/secrets"
-    } else {
-        ""
-    };
     for (_, service) in file.get("services").entries() {
         let commands = [
             service.get("entrypoint"),
@@ -197,14 +206,8 @@ fn is_run(file: &Yaml, section: &str, name: &str) -> bool {
         let text = commands.map(Yaml::scalars).concat().join(" ");
         let words = text.split(|c: char| c.is_whitespace() || "\"'`;&|<>()=".contains(c));
         let paths = Vec::from_iter(words.filter(|it| it.contains('/')).map(syntax::clean_path));
-        for item in service.get(section).items() {
-            if item.text().or(item.get("source").text()) != Some(name) {
-                continue;
-            }
-            let target = match item.get("target").text().unwrap_or(name) {
-                path if path.starts_with('/') => syntax::clean_path(path),
-                path => syntax::clean_path(&format!("{folder}/{path}")),
-            };
+        let own = syntax::configs(service).into_iter();
+        for (_, _, target) in own.filter(|it| it.0 == section && it.1 == name) {
             // A secret that a command names is a password file.
             if target.ends_with(".sh") || section == "configs" && paths.contains(&target) {
                 return true;
@@ -218,17 +221,18 @@ fn environment(place: &str, service: &Yaml, review: &mut Review) {
     for (name, value) in syntax::environment(service) {
         let used = value.map_or(vec![name], variables);
         let is_option = name.starts_with("SYNOD_") && !VERIFIED.contains(&name);
-        if name.contains('$') || !used.is_empty() && (is_option || selects_code(name)) {
-            review.error(
-                place,
-                format!("the host could set {name}. Remove it, or write a literal value"),
-            );
+        let why = format!("the host could set {name}. Remove it, or write a literal value");
+        if name.contains('$') || !used.is_empty() && is_option {
+            review.error(place, why);
         } else if SECRETS.contains(&name) && used.is_empty() {
             review.error(
                 place,
                 format!("this file is public. Remove the value of {name}, and pass it to dstack"),
             );
         } else {
+            if !used.is_empty() && selects_code(name) {
+                review.code_in_variable(place, why);
+            }
             review.variables.extend(used.into_iter().map(str::to_owned));
         }
         if !review.is_development && value.is_some_and(|it| reveals_secret(name, it)) {
@@ -241,7 +245,7 @@ fn environment(place: &str, service: &Yaml, review: &mut Review) {
 }
 
 /// Whether the text is a secret, or has one as its default. A switch such as `ALLOW_EMPTY_PASSWORD=yes` is none.
-fn reveals_secret(name: &str, text: &str) -> bool {
+pub fn reveals_secret(name: &str, text: &str) -> bool {
     let default = text
         .strip_prefix("${")
         .and_then(|it| it.strip_suffix('}')?.split_once('-'))
@@ -269,11 +273,14 @@ fn config(name: &str, definition: &Yaml, is_run: bool, review: &mut Review) {
             ("content", Some(text))
                 if (is_run || text.starts_with("#!")) && !variables(text).is_empty() =>
             {
-                review.error(name, MAY_RUN);
+                review.code_in_variable(name, MAY_RUN);
+                allow(value, review);
             }
-            ("environment", _) if is_run => review.error(name, MAY_RUN),
             ("content", _) => allow(value, review),
             ("environment", Some(variable)) if !variable.contains('$') => {
+                if is_run {
+                    review.code_in_variable(name, MAY_RUN);
+                }
                 review.variables.insert(variable.to_owned());
             }
             ("file" | "external", _) => {

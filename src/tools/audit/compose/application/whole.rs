@@ -2,14 +2,15 @@
 
 use super::client::{Client, Flags};
 use super::layout::{self, INSTALLER};
-use super::review::Review;
+use super::review::{Review, UNAUDITED};
 use super::{authentication, containers, isolation, outer, variables};
 use anyhow::{Result, ensure};
 use std::collections::BTreeSet;
+use synod_attest::variables::HASHES_OPTION;
 use synod_compose::settings::Storage;
 use synod_compose::syntax::{self, Mount, Source};
 use synod_compose::variables::GATEWAY_DOMAIN;
-use synod_compose::{Application, Database, Risk, Yaml, paths};
+use synod_compose::{Application, Database, Risk, Yaml, files, paths};
 
 /// Returns whether a service could read the guest's own copy of the variables.
 pub(super) fn check(file: &Yaml, client: &Client, review: &mut Review) -> bool {
@@ -23,17 +24,20 @@ pub(super) fn check(file: &Yaml, client: &Client, review: &mut Review) -> bool {
     if let Err(why) = compare(file, client, &application, review) {
         review.error(outer::SERVICE, format!("{why:#}"));
     }
-    let inner = &application.file;
+    let inner = &application.without_files();
     // Guard runs the file as this parser has read it, so the bytes of the text do not matter.
     let mut own = Review {
         is_development: review.is_development,
         accepted: review.accepted.clone(),
+        // Guard checks the secret before it starts any service.
+        has_only_owners_variables: client.has(HASHES_OPTION),
         ..Review::default()
     };
     containers::check_all(inner, &mut own);
     isolation::check(inner, &mut own);
     variables::check(inner, &BTreeSet::new(), &mut own);
     review.findings.extend(own.findings);
+    review.summary.extend(own.summary);
     for name in application
         .variables
         .iter()
@@ -55,8 +59,10 @@ pub(super) fn check(file: &Yaml, client: &Client, review: &mut Review) -> bool {
         review.warn(&database.service, why);
     }
     summarise(&application, review);
+    summarise_files(&application, review);
+    review.files = application.settings.files;
     review.platforms = Some(application.settings.platforms);
-    authentication::reaches_the_guest(&application.file)
+    authentication::reaches_the_guest(inner)
 }
 
 fn compare(
@@ -138,6 +144,31 @@ fn summarise_services(application: &Application, review: &mut Review) {
                 "it has dstack's socket, so it can derive guard's keys and read every volume",
             );
         }
+    }
+}
+
+/// Lists each item with its use. The audit sees only its hash, although it can be code.
+fn summarise_files(application: &Application, review: &mut Review) {
+    let mut mounts = Vec::new();
+    for (name, service) in application.file.get("services").entries() {
+        let own = files::mounted(&application.file, service).into_iter();
+        mounts.extend(own.map(|(target, item)| (item, format!("{target} of {name}"))));
+    }
+    for name in application.settings.files.keys() {
+        let places = mounts
+            .iter()
+            .filter(|it| it.0 == *name)
+            .map(|it| it.1.as_str());
+        let usage = match (
+            name.strip_prefix(files::ENVIRONMENT),
+            name.strip_prefix(files::VOLUME),
+        ) {
+            _ if name == files::DOTENV => "the values of the file's variables".to_owned(),
+            (Some(service), _) => format!("variables of {service}"),
+            (_, Some(volume)) => format!("files in the volume {volume}"),
+            (None, None) => Vec::from_iter(places).join(", "),
+        };
+        review.say(UNAUDITED, format!("{name}: {usage}"));
     }
 }
 

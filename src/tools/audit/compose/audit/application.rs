@@ -29,6 +29,7 @@ impl Audit {
             self.require_platforms(platforms);
         }
         self.report.summary = review.summary;
+        self.report.files = review.files;
         self.report.variables = review.authentication;
         let key = "allowed_envs";
         let allowed: BTreeSet<String> = self.take(key).unwrap_or_default();

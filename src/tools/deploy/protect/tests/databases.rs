@@ -68,7 +68,7 @@ fn a_server_that_does_not_sync_is_refused_unless_it_is_a_cache() {
         "command: redis-server --appendonly no",
         "command: redis-server --appendonly yes --appendfsync everysec",
         "command: redis-server /etc/in-the-image.conf",
-        "command: [sh, -c, redis-server]",
+        "command: [sh, -c, 'cd /data; redis-server']",
         "command: /start",
     ] {
         for dir in [None, Some("/data".to_owned())] {

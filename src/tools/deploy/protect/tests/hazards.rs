@@ -78,6 +78,7 @@ fn an_audit_of_the_yaml_file_keeps_the_json_file() {
             name: None,
             kms_id: Some(KMS),
             out: None,
+            disclosed: &[],
         })
         .unwrap();
         let found = std::fs::read_to_string(&json).unwrap();

@@ -187,42 +187,6 @@ fn a_volume_that_only_an_override_file_mounts_is_refused() {
 }
 
 #[test]
-fn a_folder_whose_files_would_be_dropped_is_refused() {
-    let folder = tempfile::tempdir().unwrap();
-    let site = folder.path().join("site");
-    let device = "volumes: {own: {driver_opts: {type: none, o: bind, device: ./site}}}";
-    let cases = [
-        (None, file("volumes: ['./site:/site']")),
-        (
-            None,
-            file(&format!("volumes: ['{}:/site']", site.display())),
-        ),
-        (None, file("volumes: ['own:/site']") + device),
-        (Some("/data"), file("volumes: ['./site:/data']")),
-    ];
-    std::fs::create_dir(&site).unwrap();
-    for (name, is_refused) in [(".gitkeep", false), ("index.html", true)] {
-        std::fs::write(site.join(name), "").unwrap();
-        for (dir, text) in &cases {
-            let file = folder.path().join("compose.yaml").display().to_string();
-            let options = Options {
-                file,
-                dir: dir.map(str::to_owned),
-                ..options(&[])
-            };
-            let why = protect(&options, text, &Yaml::Null, &docker)
-                .err()
-                .map(|it| format!("{it:#}"));
-            assert_eq!(
-                why.as_ref().map(|it| it.contains("To start without")),
-                is_refused.then_some(true),
-                "{text}: {why:?}"
-            );
-        }
-    }
-}
-
-#[test]
 fn a_service_that_could_bypass_guard_or_run_the_hosts_code_is_refused() {
     for (lines, word) in [
         ("privileged: true", "privileged"),
@@ -236,18 +200,18 @@ fn a_service_that_could_bypass_guard_or_run_the_hosts_code_is_refused() {
         ("volumes: ['/run/systemd:/s:ro']", "control the guest"),
         ("volumes: ['/tapp:/t']", "control the guest"),
         ("pre_stop: [{command: [a], privileged: true}]", "pre_stop"),
-        ("volumes: ['/opt/a.conf:/etc/a.conf']", "configs"),
-        ("volumes: ['./a:/a', './a/b:/b']", "share no files"),
-        ("volumes: ['/srv/a:/a', '/srv/a/b:/b:ro']", "share no files"),
-        ("volumes: ['./nginx.conf:/etc/nginx/nginx.conf']", "configs"),
-        ("volumes: ['./site:/site:ro']", "configs"),
+        ("volumes: ['/opt/a.conf:/etc/a.conf']", "does not exist"),
+        (
+            "volumes: ['./nginx.conf:/etc/nginx/nginx.conf']",
+            "does not exist",
+        ),
+        ("volumes: ['./site:/site:ro']", "does not exist"),
         ("volumes: ['$DATA:/data']", "literal"),
         ("volumes: ['./a-b:/a', './a/b:/b']", "taken"),
         (
             "entrypoint: [/synod, guard, --dir=/data, --, run]",
             "already runs Synod",
         ),
-        ("command: [sh, -c, 'run $CODE']", "CODE"),
         (
             "environment: [SYNOD_GUARD_BUCKET_SECRET]",
             "belong to guard",
@@ -257,12 +221,16 @@ fn a_service_that_could_bypass_guard_or_run_the_hosts_code_is_refused() {
             "belong to guard",
         ),
         ("environment: {A: $LD_PRELOAD}", "LD_PRELOAD"),
-        ("env_file: .env", "environment"),
-        ("environment: {DB_PASSWORD: tulip}", "public-secrets"),
+        ("env_file: web.env", "web.env"),
+        (
+            "environment: {DB_PASSWORD: tulip}\ncommand: [a, -ptulip]",
+            "public-secrets",
+        ),
         ("volumes: {data: /data}", "list"),
         ("volumes: [{data: /data}]", "without a space"),
         ("depends_on: [missing]", "missing"),
         ("ports: ['9180:80']", "--health"),
+        ("ports: ['8089-8091:79-81']", "8090"),
     ] {
         let found = format!("{:#}", make(&file(lines)).err().expect(lines));
         assert!(found.contains(word), "{lines}: {found}");
