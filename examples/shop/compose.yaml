@@ -18,11 +18,8 @@ services:
       PGPASSWORD: ${POSTGRES_PASSWORD:?}
       SHOP_DOMAIN: ${DSTACK_APP_DOMAIN}
     volumes: ["uploads:/uploads"]
-    healthcheck: &often
+    healthcheck: &check
       test: [CMD, test, -e, /tmp/ready]
-      # Docker checks every start_interval until the first success, so a long interval does not delay a failover.
-      start_period: 10m
-      start_interval: 2s
       interval: 30s
     depends_on:
       db: { condition: service_healthy }
@@ -37,7 +34,7 @@ services:
       POSTGRES_PASSWORD: ${POSTGRES_PASSWORD:?}
     volumes: ["db:/var/lib/postgresql/data"]
     healthcheck:
-      <<: *often
+      <<: *check
       test: [CMD, pg_isready, --host=127.0.0.1, --username=postgres]
     restart: always
   queue:

@@ -85,7 +85,8 @@ class Copy:
         self.name, self.address, self.subnet = f"copy{number}", f"10.0.3.{number}", f"10.4.{number}.0/24"
         self.container = f"{self.name}-application-1"
         text = re.sub(r'(?m)^( {6}- ")(\d+:\d+")$', rf"\g<1>{self.address}:\2", manifest["docker_compose_file"])
-        text += f"networks: {{default: {{ipam: {{config: [subnet: {self.subnet}]}}}}}}\n"
+        text, count = re.subn(r"subnet: \S+", f"subnet: {self.subnet}", text)
+        text += "" if count else f"networks: {{default: {{ipam: {{config: [subnet: {self.subnet}]}}}}}}\n"
         self.project = Project(self.name, text, stage.variables(manifest, **variables))
 
     def up(self) -> None:

@@ -31,8 +31,9 @@ class Guest:
         """Returns the instance id."""
         manifest, file = json.loads(config.compose), self._site.folder / "ordered.json"
         file.write_text(config.compose)
-        machine.use_agent(socket := self._site.folder / "agent.sock")
+        socket = self._site.folder / "agent.sock"
         self._agent = Agent([host.number], "--socket", socket, "--compose", file, "--app-id", config.app)
+        machine.use_agent(socket)
         (instance,) = self._agent.printed["instance"]
         self._site.fleet.gateway.register(instance, config.app, host.gateway, "127.0.0.1")
         variables = {name: it for name, it in config.variables.items() if name in manifest["allowed_envs"]}

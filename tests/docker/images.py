@@ -12,7 +12,7 @@ from pathlib import Path
 from harness.tools import ROOT, SYNOD, run
 from machine import IS_DISPOSABLE
 
-ENGINE = "docker:26.1-dind"
+ENGINE = "docker:29-dind"
 PYTHON = "python:3.13-slim"
 # The registry of a disposable host. Its engines use it in place of Docker Hub.
 MIRROR = "198.18.0.1:5000"

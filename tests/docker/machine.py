@@ -53,9 +53,9 @@ def logs(folder: Path) -> str:
 
 
 def use_agent(socket: Path) -> None:
-    """Makes it the guest agent of all containers."""
+    """Makes it the guest agent of all containers. As on dstack, every user may open it."""
     assert IS_DISPOSABLE
-    shell(f"ln -sfn {socket} {AGENT}")
+    shell(f"chmod 666 {socket}; ln -sfn {socket} {AGENT}")
 
 
 def _replace_engine(script: str) -> None:

@@ -22,6 +22,8 @@ from harness.tools import ROOT, SIMULATOR, SYNOD, run
 # The module and the function of each check. The function gets an empty folder.
 CHECKS = {
     "failover": "journeys.failover",
+    "typical": "journeys.typical",
+    "conditions": "journeys.conditions",
     "restore": "journeys.restore",
     "files": "private_files.check",
     "trial": "whole.trial",

@@ -60,10 +60,14 @@ class Deployment:
 
         return eventually(f"a copy is {state}", find)
 
+    def project(self, copy: str) -> str:
+        """The name by which Docker Compose knows the copy."""
+        (folder,) = (self.folder / "deploy/simulator/vms").glob(f"{copy}-*")
+        return folder.name
+
     def container(self, copy: str, service: str = "application") -> str:
         """Guard's container."""
-        (machine_folder,) = (self.folder / "deploy/simulator/vms").glob(f"{copy}-*")
-        return f"{machine_folder.name}-{service}-1"
+        return f"{self.project(copy)}-{service}-1"
 
     def docker(self, copy: str, *words: str) -> str:
         """Runs a command on the copy's private engine."""

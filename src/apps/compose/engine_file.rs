@@ -1,4 +1,5 @@
-//! The Docker Compose file that the private engine runs. It differs from the user's only in volumes, ports and pulling.
+//! The Docker Compose file that the private engine runs. It differs from the user's only in volumes, ports, the default
+//! bridge and pulling.
 
 use crate::application::Application;
 use crate::files;
@@ -46,6 +47,7 @@ pub fn engine_file(application: &Application, unfinished: &BTreeSet<String>) -> 
         // Guard has pulled each image by its digest, so a failover needs no registry.
         service.remove("pull_policy");
     }
+    crate::networks::replace_default_bridge(&mut file);
     file
 }
 

@@ -7,8 +7,10 @@
 
 mod application;
 pub mod databases;
+pub mod dependencies;
 mod engine_file;
 pub mod files;
+pub mod networks;
 pub mod options;
 pub mod paths;
 pub mod ports;

@@ -8,6 +8,12 @@ pub const APP_ID: &str = "DSTACK_APP_ID";
 /// The app id, a dot, and the gateway's domain.
 pub const APP_DOMAIN: &str = "DSTACK_APP_DOMAIN";
 pub const GATEWAY_DOMAIN: &str = "DSTACK_GATEWAY_DOMAIN";
+/// The user name, the password and the address of a private registry, as on Phala Cloud. Only guard gets them.
+pub const REGISTRY_LOGIN: [&str; 3] = [
+    "DSTACK_DOCKER_USERNAME",
+    "DSTACK_DOCKER_PASSWORD",
+    "DSTACK_DOCKER_REGISTRY",
+];
 
 /// Every variable that Docker Compose reads for this file.
 pub fn used(file: &Yaml) -> BTreeSet<String> {

@@ -10,7 +10,7 @@ from pathlib import Path
 from harness import engine
 from harness.tools import SYNOD, Json
 
-ENGINE = f"docker:26.1-dind@sha256:{'d' * 64}"
+ENGINE = f"docker:29-dind@sha256:{'d' * 64}"
 NOTES_PORT = 7000
 NOTES = f"""services:
   notes:

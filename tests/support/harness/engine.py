@@ -73,6 +73,7 @@ def _publish(server: socket.socket, pid: int, port: int) -> None:
 
 class Engine(socketserver.StreamRequestHandler):
     services: dict[str, tuple["subprocess.Popen[bytes]", int]] = {}  # noqa: RUF012 (one engine runs in each process)
+    created: set[str] = set()  # noqa: RUF012
 
     def handle(self) -> None:
         line = self.rfile.readline().decode()
@@ -85,13 +86,16 @@ class Engine(socketserver.StreamRequestHandler):
 
     def _get(self, path: str) -> object:
         match path.split("/")[1:]:
+            case ["containers", name, "json"] if name not in self.services:
+                labels = {"com.docker.compose.service": name}
+                return {"State": {"Status": "created"}, "RestartCount": 0, "Config": {"Labels": labels}}
             case ["containers", name, "json"]:
                 process = self.services[name][0]
                 code = process.poll()
                 state = {"Status": "running" if code is None else "exited", "ExitCode": code or 0, "Pid": process.pid}
                 return {"State": state, "RestartCount": 0, "Config": {"Labels": {"com.docker.compose.service": name}}}
             case ["containers", _]:
-                return [{"Id": it} for it in self.services]
+                return [{"Id": it} for it in self.created]
         return {}
 
     def _compose(self, words: list[str], variables: dict[str, str]) -> None:
@@ -100,7 +104,9 @@ class Engine(socketserver.StreamRequestHandler):
         file = yaml.safe_load(FILE.read_text())
         for name, service in file["services"].items():
             own = environment(service, variables)
-            if "up" in words and name not in self.services and (words[-1] == name or words[-1].startswith("-")):
+            if "create" in words:
+                self.created.add(name)
+            if "up" in words and name not in self.services and words[-1] == name:
                 self._start(name, service, file.get("volumes", {}), own)
             if "stop" in words and name in self.services and words[-1] in ("stop", name):
                 process, stop_signal = self.services.pop(name)

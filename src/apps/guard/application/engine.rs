@@ -1,17 +1,17 @@
 //! The private Docker engine: its process, its API, and the commands that use it.
 
-use super::watch::{Container, Health, Life};
+use super::container::Container;
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use serde_json::Value;
-use std::collections::BTreeSet;
 use std::ffi::OsString;
+use std::fs::File;
 use std::pin::pin;
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 use synod_compose::files::Files;
 use synod_compose::variables::{self, GATEWAY_DOMAIN};
-use synod_compose::{Application, engine_file};
+use synod_compose::{Application, Yaml};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 use tokio::process::{Child, Command};
@@ -22,7 +22,7 @@ pub(super) const RUN: &str = "/run/synod";
 const SOCKET: &str = "/run/synod/engine.sock";
 const FILE: &str = "/run/synod/compose.yaml";
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
-const START_POLL: Duration = Duration::from_millis(100);
+const START_POLL: Duration = Duration::from_millis(25);
 /// A copy whose engine hangs at its start must not keep the lease for ever.
 const START_TIMEOUT: Duration = Duration::from_secs(300);
 /// The engine gives its containerd 15 s to start, and exits if a busy machine takes longer.
@@ -65,6 +65,26 @@ impl Job {
         Ok(Self::start(command)?.0.wait().await?.success())
     }
 
+    /// Runs a command with this input. If it fails, returns what it has printed as errors.
+    pub(super) async fn error_of(mut command: Command, input: &str) -> Result<Option<String>> {
+        command
+            .stdin(Stdio::piped())
+            .stdout(Stdio::null())
+            .stderr(Stdio::piped());
+        let (mut job, mut error) = (Self::start(command)?, Vec::new());
+        let mut stdin = job.0.stdin.take().expect("it is piped");
+        // A command that ends without reading says why.
+        drop(stdin.write_all(input.as_bytes()).await);
+        drop(stdin);
+        let stderr = job.0.stderr.take().expect("it is piped");
+        stderr
+            .take(ANSWER_BYTES_MAX)
+            .read_to_end(&mut error)
+            .await?;
+        let has_failed = !job.0.wait().await?.success();
+        Ok(has_failed.then(|| String::from_utf8_lossy(&error).trim().to_owned()))
+    }
+
     /// `None` once it has been reaped.
     fn pid(&self) -> Option<Pid> {
         Pid::from_raw(self.0.id()?.cast_signed())
@@ -82,19 +102,28 @@ pub(super) struct Engine {
     job: Job,
     /// It may have containers since then, so it is never started again.
     has_answered: bool,
+    log: Option<File>,
 }
 
 impl Engine {
-    pub(super) fn start() -> Result<Self> {
+    /// Its errors go to `log`, or else to guard's own.
+    pub(super) fn start(log: Option<File>) -> Result<Self> {
         Ok(Self {
-            job: Self::spawn()?,
+            job: Self::spawn(log.as_ref())?,
             has_answered: false,
+            log,
         })
     }
 
     /// The image's entrypoint prepares cgroups and iptables. Without the word `dockerd`, it would listen on TCP.
-    fn spawn() -> Result<Job> {
+    fn spawn(log: Option<&File>) -> Result<Job> {
         let mut command = command("dockerd-entrypoint.sh");
+        if let Some(log) = log {
+            command.stderr(log.try_clone()?);
+        }
+        // Since release 28, the engine needs the `raw` table to keep out neighbours on its link. Guard has none, and a
+        // guest may lack that table.
+        command.env("DOCKER_INSECURE_NO_IPTABLES_RAW", "1");
         command.args([
             "dockerd",
             "--storage-driver=overlay2",
@@ -118,7 +147,7 @@ impl Engine {
                     sleep(START_POLL).await;
                 }
             };
-            let start = await_start(&mut self.job, Self::spawn, answers);
+            let start = await_start(&mut self.job, || Self::spawn(self.log.as_ref()), answers);
             let started = timeout(START_TIMEOUT, start).await;
             started.context("the private engine does not answer")??;
             self.has_answered = true;
@@ -185,13 +214,8 @@ impl Compose {
         Self { variables: all }
     }
 
-    pub(super) fn write_file(
-        &self,
-        application: &Application,
-        unfinished: &BTreeSet<String>,
-    ) -> Result<()> {
-        let text = engine_file(application, unfinished).to_string();
-        std::fs::write(FILE, text).with_context(|| format!("cannot write {FILE}"))
+    pub(super) fn write_file(&self, file: &Yaml) -> Result<()> {
+        std::fs::write(FILE, file.to_string()).with_context(|| format!("cannot write {FILE}"))
     }
 
     pub(super) fn command(&self, words: &[&str]) -> Command {
@@ -229,6 +253,11 @@ pub(super) async fn get(path: &str) -> Result<Option<Value>> {
     }
 }
 
+/// Describes an image, if the engine has it.
+pub(super) async fn image(name: &str) -> Result<Option<Value>> {
+    get(&format!("/images/{name}/json")).await
+}
+
 /// The ids of the objects that `path` lists.
 pub(super) async fn ids(path: &str) -> Result<Vec<String>> {
     let listed = get(path).await?.unwrap_or_default();
@@ -245,64 +274,10 @@ pub(super) async fn containers() -> Result<Vec<Container>> {
             get(&format!("/containers/{id}/json"))
                 .await?
                 .as_ref()
-                .map(container),
+                .map(Container::read),
         );
     }
-    ensure!(!containers.is_empty(), "the engine has no container");
     Ok(containers)
-}
-
-fn container(about: &Value) -> Container {
-    let state = &about["State"];
-    let table = |name| {
-        std::fs::read_to_string(format!("/proc/{}/net/{name}", state["Pid"])).unwrap_or_default()
-    };
-    let service = &about["Config"]["Labels"]["com.docker.compose.service"];
-    Container {
-        service: service.as_str().unwrap_or_default().to_owned(),
-        life: match (state["Status"].as_str(), state["ExitCode"].as_i64()) {
-            (Some("running"), _) => Life::Running(match state["Health"]["Status"].as_str() {
-                Some("starting") => Health::Starting,
-                Some("unhealthy") => Health::Failing,
-                _ => Health::Passing,
-            }),
-            (Some("exited" | "restarting"), Some(0)) => Life::Completed,
-            (Some("created"), Some(0)) => Life::Created,
-            _ => Life::Down,
-        },
-        has_restarted: about["RestartCount"] != 0,
-        listening: listening(&(table("tcp") + &table("tcp6"))),
-    }
-}
-
-/// The ports on which a container listens for other machines. The columns are in the kernel's `proc_net_tcp.rst`.
-fn listening(table: &str) -> BTreeSet<u16> {
-    const LISTEN: &str = "0A";
-    const IPV6_LOOPBACK: &str = "00000000000000000000000001000000";
-    let port = |line: &str| {
-        let mut columns = line.split_whitespace();
-        let ((address, port), state) = (columns.nth(1)?.split_once(':')?, columns.nth(1)?);
-        // Each word of an address is little-endian. IPv6 may wrap an IPv4 address.
-        let is_loopback = address.ends_with("7F") || address == IPV6_LOOPBACK;
-        u16::from_str_radix(port, 16)
-            .ok()
-            .filter(|_| state == LISTEN && !is_loopback)
-    };
-    table.lines().filter_map(port).collect()
-}
-
-#[test]
-fn only_listeners_for_other_machines_count() {
-    use std::net::{TcpListener, TcpStream};
-
-    let [open, private] = ["0.0.0.0:0", "127.0.0.11:0"].map(|it| TcpListener::bind(it).unwrap());
-    let client = TcpStream::connect(private.local_addr().unwrap()).unwrap();
-    let found = listening(&std::fs::read_to_string("/proc/self/net/tcp").unwrap());
-    let ports = [open.local_addr(), private.local_addr(), client.local_addr()];
-    assert_eq!(
-        ports.map(|it| found.contains(&it.unwrap().port())),
-        [true, false, false]
-    );
 }
 
 #[tokio::test]

@@ -4,14 +4,19 @@
 //! Two processes take part. Guard itself owns the published ports. Its program is the *runner*, which starts the engine
 //! and the services, and so is frozen and killed with them. The runner writes a report, which guard reads.
 
+mod checks;
 mod cleaning;
+mod container;
 mod engine;
 mod files;
 mod folders;
 mod ports;
 mod preparation;
+mod pulling;
 mod report;
 mod runner;
+mod sockets;
+mod starts;
 mod watch;
 
 pub use synod_compose::Application;

@@ -44,7 +44,9 @@ pub(crate) fn serve(
     let follow = async move {
         loop {
             ports.certificate = status.control.certificate();
-            status.set_readiness(ports.apply(reports.next(gate.as_deref())).await);
+            let report = reports.next(gate.as_deref());
+            status.set_failing_services(report.conditions.clone());
+            status.set_readiness(ports.apply(report).await);
             sleep(POLL).await;
         }
     };
@@ -253,6 +255,7 @@ mod tests {
                 .apply(Report {
                     readiness: Readiness::Up,
                     ports,
+                    conditions: Vec::new(),
                 })
                 .await;
             tokio::task::yield_now().await;

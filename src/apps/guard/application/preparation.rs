@@ -2,16 +2,22 @@
 //! registry, and a copy that cannot run fences nobody.
 
 use super::engine::{self, Compose, Engine, Job, docker};
+use super::pulling::pull;
 use super::report::Report;
-use anyhow::Result;
+use anyhow::{Context, Result};
 use serde_json::Value;
 use std::collections::BTreeSet;
+use std::fs::File;
 use std::time::Duration;
 use synod_compose::syntax::{Mount, clean_path};
-use synod_compose::{Application, Yaml};
+use synod_compose::{Application, Yaml, engine_file};
 
 const PAUSE_MIN: Duration = Duration::from_secs(2);
 const PAUSE_MAX: Duration = Duration::from_secs(60);
+/// How long the health port shows that the engine has failed, before guard exits.
+const FAILURE_PAUSE: Duration = Duration::from_secs(30);
+const LOG: &str = "/run/synod/engine.log";
+const QUOTED_CHARS_MAX: usize = 400;
 
 /// Retries until it succeeds or `stop` ends, because the owner of a CVM can read only the health port.
 pub(super) async fn run(
@@ -19,9 +25,10 @@ pub(super) async fn run(
     compose: &Compose,
     stop: impl Future<Output = ()>,
 ) -> Result<()> {
-    compose.write_file(application, &BTreeSet::new())?;
+    let mut stop = std::pin::pin!(stop);
+    compose.write_file(&engine_file(application, &BTreeSet::new()))?;
     Report::starting("checking the images").publish()?;
-    let mut engine = Engine::start()?;
+    let mut engine = Engine::start(Some(File::create(LOG)?))?;
     let attempts = async {
         let mut pause = PAUSE_MIN;
         while let Some(obstacle) = attempt(application, compose).await? {
@@ -31,14 +38,28 @@ pub(super) async fn run(
         }
         anyhow::Ok(())
     };
-    tokio::select! {
-        result = engine.during(attempts) => result??,
-        () = stop => {}
+    let result = tokio::select! {
+        result = engine.during(attempts) => result,
+        () = &mut stop => Ok(Ok(())),
+    };
+    if let Err(why) = &result {
+        show_failure(why)?;
+        drop(tokio::time::timeout(FAILURE_PAUSE, stop).await);
     }
+    result??;
     engine.stop().await?;
     // After a power cut, the engine would trust a layer whose files had not reached the disk.
-    rustix::fs::syncfs(std::fs::File::open(engine::DATA)?)?;
+    rustix::fs::syncfs(File::open(engine::DATA)?)?;
     Ok(Report::starting("").publish()?)
+}
+
+/// No service has run yet, so the engine's errors may be public.
+fn show_failure(why: &anyhow::Error) -> Result<()> {
+    let log = String::from_utf8_lossy(&std::fs::read(LOG)?).into_owned();
+    log.lines().for_each(|it| tracing::warn!("engine: {it}"));
+    let last = log.trim_end().lines().next_back().unwrap_or_default();
+    let last = String::from_iter(last.chars().take(QUOTED_CHARS_MAX));
+    Ok(Report::starting(format!("{why}: {last}")).publish()?)
 }
 
 /// Returns what keeps the application from running, if anything does.
@@ -64,11 +85,13 @@ async fn attempt(application: &Application, compose: &Compose) -> Result<Option<
     let mut unused = engine::ids("/images/json").await?;
     for (name, service) in application.file.get("services").entries() {
         let image = service.get("image").text().unwrap_or_default();
-        let Some(about) = inspect_or_pull(image).await? else {
-            return Ok(Some(format!(
-                "cannot pull {image}. Check that it is public. Retrying"
-            )));
-        };
+        if engine::image(image).await?.is_none()
+            && let Some(cause) = pull(image).await?
+        {
+            return Ok(Some(format!("cannot pull {image}: {cause}")));
+        }
+        let about = engine::image(image).await?;
+        let about = about.with_context(|| format!("the engine has lost {image}"))?;
         if let Some(path) = unlisted_volume(service, &about) {
             return Ok(Some(format!(
                 "the image of {name} keeps data in {path}, which would not be protected. Mount a volume there, and run \
@@ -82,15 +105,6 @@ async fn attempt(application: &Application, compose: &Compose) -> Result<Option<
         Job::succeeds(docker(&["image", "rm", "--force", &id])).await?;
     }
     Ok(None)
-}
-
-async fn inspect_or_pull(image: &str) -> Result<Option<Value>> {
-    let path = format!("/images/{image}/json");
-    if let Some(about) = engine::get(&path).await? {
-        return Ok(Some(about));
-    }
-    Job::succeeds(docker(&["pull", "--quiet", "--", image])).await?;
-    engine::get(&path).await
 }
 
 /// A VOLUME of the image at which the service mounts nothing. Docker would create an anonymous volume there.

@@ -1,4 +1,4 @@
-//! What the runner tells guard. The health port shows the reasons to everybody, so they quote only the measured file.
+//! What the runner tells guard. The health port shows the reasons to everybody, so they never quote a service's output.
 
 use crate::copy::status::Readiness;
 use serde::{Deserialize, Serialize};
@@ -13,6 +13,8 @@ pub(crate) struct Report {
     pub readiness: Readiness,
     /// The public ports that may accept connections.
     pub ports: BTreeSet<u16>,
+    /// What is wrong with services, apart from the reason of the readiness.
+    pub conditions: Vec<String>,
 }
 
 impl Report {
@@ -20,6 +22,7 @@ impl Report {
         Self {
             readiness: Readiness::Starting(reason.into()),
             ports: BTreeSet::new(),
+            conditions: Vec::new(),
         }
     }
 
@@ -44,6 +47,9 @@ impl Report {
             }
             Readiness::Starting(_) | Readiness::Unhealthy(_) => {}
         }
+        let is_new = |it: &&String| !last.conditions.contains(it);
+        let new = self.conditions.iter().filter(is_new);
+        new.for_each(|it| tracing::warn!("{it}"));
         fs::write(DRAFT, serde_json::to_vec(self)?)?;
         fs::rename(DRAFT, FILE)
     }

@@ -1,34 +1,41 @@
 //! Guard's program for an application. It starts the engine and the services on the mounted directory, watches them, and
 //! stops them in order.
 
+use super::checks;
+use super::container::Container;
 use super::engine::{self, Compose, Engine, Job};
 use super::files;
 use super::folders::Folders;
 use super::report::Report;
-use super::watch::{self, FirstStart, Postmaster, Postmasters, Watch};
+use super::sockets::{self, reaches};
+use super::starts::Starts;
+use super::watch::{self, FirstStart, Observation, Postmaster, Postmasters, STARTING, Watch};
+use crate::copy::status::Readiness;
 use anyhow::{Result, anyhow, bail, ensure};
-use std::collections::BTreeSet;
+use futures_util::future::join_all;
+use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::path::Path;
 use std::pin::pin;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
+use synod_compose::dependencies::Dependencies;
 use synod_compose::paths::{DIR, LOCAL};
 use synod_compose::settings::Storage;
-use synod_compose::{Application, Database};
+use synod_compose::{Application, Database, Port, engine_file};
 use tokio::sync::oneshot;
+use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 const POLL: Duration = Duration::from_secs(1);
-const PAUSE_MAX: Duration = Duration::from_secs(60);
-/// With the pauses between them, these take about four minutes.
-const UP_ATTEMPTS_MAX: u32 = 10;
+/// A failover waits for each poll, so they are this frequent until the application is up, for [`QUICK_PERIOD`] at most.
+const QUICK_POLL: Duration = Duration::from_millis(100);
+const QUICK_PERIOD: Duration = Duration::from_secs(30);
 /// How long the health port shows that a first start has failed. It also spaces the attempts.
 const FAILURE_PAUSE: Duration = Duration::from_secs(30);
 /// How long the services get to stop after a failure. Docker gives a requested stop as long.
 const STOP_TIMEOUT: Duration = Duration::from_secs(80);
 /// A lock file that takes longer to read counts as unreadable.
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
-const STARTING: &str = "starting the services";
 
 /// Returns once the application has stopped. An error makes guard exit, so that a standby takes over.
 pub(super) async fn run(
@@ -47,13 +54,12 @@ pub(super) async fn run(
         }
     };
     Report::starting(STARTING).publish()?;
-    let mut engine = Engine::start()?;
+    let mut engine = Engine::start(None)?;
     let unfinished = lay_out(application, &folders)?;
-    compose.write_file(application, &unfinished)?;
     let serve = async {
-        start(application, compose, &folders, unfinished).await?;
-        let _logs = Job::start(compose.command(&["logs", "--follow", "--no-color"]))?;
-        watch(application, &folders).await
+        write_file(application, compose, &unfinished).await?;
+        create(application, compose, &folders, unfinished).await?;
+        supervise(application, compose, &folders).await
     };
     let result = tokio::select! {
         ended = engine.during(serve) => ended?.map(|never| match never {}),
@@ -97,40 +103,43 @@ fn lay_out(application: &Application, folders: &Folders) -> Result<BTreeSet<Stri
     Ok(unfinished)
 }
 
-async fn start(
+async fn write_file(
+    application: &Application,
+    compose: &Compose,
+    unfinished: &BTreeSet<String>,
+) -> Result<()> {
+    let mut file = engine_file(application, unfinished);
+    for (_, service) in file.entry("services").entries_mut() {
+        // A request times out during a freeze. The file's own check is then still found.
+        let image = engine::image(service.get("image").text().unwrap_or_default()).await;
+        checks::quicken(service, &image.ok().flatten().unwrap_or_default());
+    }
+    compose.write_file(&file)
+}
+
+/// Creates the containers, and finishes the new volumes.
+async fn create(
     application: &Application,
     compose: &Compose,
     folders: &Folders,
     mut unfinished: BTreeSet<String>,
 ) -> Result<()> {
-    if !unfinished.is_empty() {
-        // This copies the images' files into the new volumes, and starts nothing.
-        ensure!(
-            compose.run(&["create"]).await?,
-            "Docker Compose cannot create the containers"
-        );
-        let mut alone = Vec::from_iter(application.databases.iter().filter(|it| it.starts_alone));
-        alone.retain(|it| unfinished.remove(&it.volume));
-        // A database's other volumes go first, so that nothing is erased beside a database that is kept.
-        unfinished.iter().try_for_each(|it| folders.finish(it))?;
-        for database in alone {
-            first_start(application, compose, database).await?;
-            folders.finish(&database.volume)?;
-        }
-        Report::starting(STARTING).publish()?;
+    // This copies the images' files into the new volumes, and starts nothing.
+    if !compose.run(&["create"]).await? {
+        const FAILURE: &str = "Docker Compose cannot create the containers";
+        Report::starting(format!("{FAILURE}. Guard's log has its error")).publish()?;
+        sleep(FAILURE_PAUSE).await;
+        bail!(FAILURE);
     }
-    let mut pause = POLL;
-    for _ in 0..UP_ATTEMPTS_MAX {
-        if compose.run(&["up", "--detach", "--no-recreate"]).await? {
-            return Ok(());
-        }
-        compose.run(&["logs", "--no-color", "--tail=20"]).await?;
-        let containers = engine::containers().await.unwrap_or_default();
-        Report::starting(format!("{}. Retrying", watch::obstacle(&containers))).publish()?;
-        sleep(pause).await;
-        pause = PAUSE_MAX.min(2 * pause);
+    let mut alone = Vec::from_iter(application.databases.iter().filter(|it| it.starts_alone));
+    alone.retain(|it| unfinished.remove(&it.volume));
+    // A database's other volumes go first, so that nothing is erased beside a database that is kept.
+    unfinished.iter().try_for_each(|it| folders.finish(it))?;
+    for database in alone {
+        first_start(application, compose, database).await?;
+        folders.finish(&database.volume)?;
     }
-    bail!("the services do not start on this copy")
+    Ok(())
 }
 
 /// Runs a new database until it listens. No port is open and no service that uses it runs, so nobody sees its data.
@@ -151,7 +160,9 @@ async fn first_start(
     while state == FirstStart::Running {
         sleep(POLL).await;
         // A request times out during a freeze.
-        if let Ok(containers) = engine::containers().await {
+        if let Ok(containers) = engine::containers().await
+            && !containers.is_empty()
+        {
             state = watch::first_start(service, &containers);
         }
     }
@@ -200,25 +211,117 @@ fn read_postmasters(
     receiver
 }
 
-async fn watch(application: &Application, folders: &Folders) -> Result<Infallible> {
-    let (mut watch, mut late_read) = (Watch::default(), None);
+/// Starts each service in its turn, and reports on them until this copy gives up.
+async fn supervise(
+    application: &Application,
+    compose: &Compose,
+    folders: &Folders,
+) -> Result<Infallible> {
+    let dependencies = Dependencies::read(&application.file);
+    let (mut starts, mut starting) = (Starts::new(&dependencies), JoinSet::new());
+    let mut watch = Watch::new(application, &dependencies);
+    let (mut logs, mut probes, mut late_read) = (Logs::default(), Probes::default(), None);
+    // The sum of the pauses, so that a freeze counts for nothing.
+    let mut now = Duration::ZERO;
     while !watch.gives_up() {
-        let containers = engine::containers().await.ok();
+        while let Some(ended) = starting.try_join_next() {
+            let (service, has_started): (String, Result<bool>) = ended?;
+            starts.ended(&service, has_started?, now);
+        }
+        let mut containers = engine::containers().await.ok();
+        if let Some(containers) = &mut containers {
+            containers.iter_mut().for_each(|it| starts.correct(it));
+            for service in starts.take_due(containers, now) {
+                let up =
+                    compose.command(&["up", "--detach", "--no-recreate", "--no-deps", service]);
+                let service = service.to_owned();
+                starting.spawn(async move { (service, Job::succeeds(up).await) });
+                logs.interrupt(now);
+            }
+        }
         // PostgreSQL writes its file before it listens, so this order finds the file of each server that listens.
         let mut read = late_read
             .take()
             .unwrap_or_else(|| read_postmasters(application, folders));
         let answer = timeout(READ_TIMEOUT, &mut read).await;
         late_read = answer.is_err().then_some(read);
-        let postmasters = answer.ok().and_then(Result::ok).unwrap_or_default();
-        watch
-            .observe(&application.ports, containers.as_deref(), &postmasters)
-            .publish()?;
-        sleep(POLL).await;
+        let containers = containers.as_deref();
+        let report = watch.observe(&Observation {
+            now,
+            containers,
+            postmasters: answer.ok().and_then(Result::ok).unwrap_or_default(),
+            reached: probes
+                .run(&application.ports, containers.unwrap_or_default())
+                .await,
+        });
+        report.publish()?;
+        if starting.is_empty() {
+            logs.resume(compose, now)?;
+        }
+        let is_busy = report.readiness != Readiness::Up || !starting.is_empty();
+        let pause = if is_busy && now < QUICK_PERIOD {
+            QUICK_POLL
+        } else {
+            POLL
+        };
+        sleep(pause).await;
+        now += pause;
     }
     Err(anyhow!(
-        "the application has been unhealthy for minutes, so this copy makes way for a standby"
+        "no service has worked for minutes, so this copy makes way for a standby"
     ))
+}
+
+/// Copies the services' output to guard's. Docker Compose follows only the containers that run when it begins, so it
+/// begins again after each start.
+#[derive(Default)]
+struct Logs {
+    job: Option<Job>,
+    /// The Unix time up to which the output is copied, while there is no job.
+    since: Duration,
+    interrupted_at: Duration,
+}
+
+impl Logs {
+    fn interrupt(&mut self, now: Duration) {
+        self.interrupted_at = now;
+        if self.job.take().is_some() {
+            self.since = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+        }
+    }
+
+    fn resume(&mut self, compose: &Compose, now: Duration) -> Result<()> {
+        // Starts that follow each other closely share one interruption.
+        if self.job.is_none() && now >= self.interrupted_at + POLL {
+            let since = format!("--since={:.6}", self.since.as_secs_f64());
+            let command = compose.command(&["logs", "--follow", "--no-color", &since]);
+            self.job = Some(Job::start(command)?);
+        }
+        Ok(())
+    }
+}
+
+/// For each public port, the process that a connection has reached. Only a new process is probed again, because a
+/// server may log each empty connection, or block the address from which it comes.
+#[derive(Default)]
+struct Probes(BTreeMap<u16, u64>);
+
+impl Probes {
+    /// Returns the public ports that lead to their services.
+    async fn run(&mut self, ports: &[Port], containers: &[Container]) -> BTreeSet<u16> {
+        let proxies = sockets::own_listeners();
+        let probe = async |port: &Port| {
+            let serves =
+                |it: &&Container| it.service == port.service && it.listening.contains(&port.target);
+            let pid = containers.iter().find(serves)?.pid;
+            let is_known = self.0.get(&port.public) == Some(&pid);
+            (proxies.contains(&port.private) && (is_known || reaches(port, pid).await))
+                .then_some((port.public, pid))
+        };
+        let reached = join_all(ports.iter().map(probe)).await;
+        self.0 = reached.into_iter().flatten().collect();
+        self.0.keys().copied().collect()
+    }
 }
 
 #[tokio::test]

@@ -1,40 +1,22 @@
 //! Decides from the containers' states which ports are open, whether the application is healthy, and when this copy
-//! gives up. It counts observations instead of time, so a freeze counts for nothing.
+//! gives up.
+//!
+//! Only the *fronts* decide that: the services that publish a port, each together with those on which it depends. A
+//! failure of any other service is a condition. In an application without ports, every service is a front.
 
+use super::container::{Container, Health, Life};
 use super::report::Report;
 use crate::copy::status::Readiness;
 use std::collections::{BTreeMap, BTreeSet};
-use synod_compose::Port;
+use std::time::Duration;
+use synod_compose::dependencies::Dependencies;
+use synod_compose::{Application, Port};
 
-/// After this many bad observations in a row, a standby gets its chance. They are a second apart.
-const FAILURES_MAX: u32 = 180;
-/// For this many observations after the start, PostgreSQL may not have written its status yet.
-const EARLY_OBSERVATIONS: u32 = 30;
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Health {
-    Starting,
-    /// Or the service has no check.
-    Passing,
-    Failing,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Life {
-    Created,
-    Running(Health),
-    /// It has exited with code 0.
-    Completed,
-    Down,
-}
-
-#[derive(Clone)]
-pub(super) struct Container {
-    pub service: String,
-    pub life: Life,
-    pub has_restarted: bool,
-    pub listening: BTreeSet<u16>,
-}
+pub(super) const STARTING: &str = "starting the services";
+/// After no front has worked for this long, a standby gets its chance.
+const FAILURE_MAX: Duration = Duration::from_secs(180);
+/// For this long after its start, a service may not listen yet, and PostgreSQL may not have written its status.
+const EARLY: Duration = Duration::from_secs(30);
 
 /// What PostgreSQL's lock file says. The server listens during its crash recovery, but refuses every login.
 #[derive(Clone, Copy)]
@@ -83,24 +65,75 @@ pub(super) fn first_start(service: &str, containers: &[Container]) -> FirstStart
     }
 }
 
-/// Follows an application after `compose up` has succeeded.
-#[derive(Default)]
-pub(super) struct Watch {
-    observations: u32,
-    /// Every health check has had its first result, and no database was starting then.
-    has_started: bool,
-    was_up: bool,
-    /// The public ports that have been open. A file may also publish ports that its service never uses.
-    expected: BTreeSet<u16>,
-    failures: u32,
+pub(super) struct Observation<'a> {
+    /// It stands still during a freeze.
+    pub now: Duration,
+    /// `None` if the engine has not answered.
+    pub containers: Option<&'a [Container]>,
+    pub postmasters: Postmasters,
+    /// The public ports through which a connection reaches the service.
+    pub reached: BTreeSet<u16>,
 }
 
-impl Watch {
+/// How a front is, with the reason. The last of these variants that any front has decides the readiness.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum State {
+    /// It is a job, and has ended.
+    Idle,
+    Works,
+    /// It has never listened. A file may publish ports that a service does not use.
+    Silent(String),
+    Starting(String),
+    /// Nothing counts as a failure meanwhile, because a standby would only repeat the recovery.
+    Recovering(String),
+    Failed(String),
+}
+
+struct Front<'a> {
+    service: &'a str,
+    /// It and all on which it depends.
+    members: BTreeSet<&'a str>,
+    ports: Vec<&'a Port>,
+    /// Every member's health check has had its first result, and no database was starting then.
+    has_started: bool,
+    /// The public ports that have been open.
+    expected: BTreeSet<u16>,
+    open: BTreeSet<u16>,
+}
+
+/// What earlier observations have shown about the services.
+#[derive(Default)]
+struct History {
+    /// When each first ran.
+    started_at: BTreeMap<String, Duration>,
+    /// Those that have listened, and the databases. Any other that has ended is taken for a job.
+    servers: BTreeSet<String>,
+}
+
+impl History {
+    fn is_early(&self, service: &str, now: Duration) -> bool {
+        self.started_at
+            .get(service)
+            .is_none_or(|it| now < *it + EARLY)
+    }
+
+    fn is_ended_job(&self, container: &Container) -> bool {
+        matches!(container.life, Life::Completed | Life::Failed(_))
+            && !self.servers.contains(&container.service)
+    }
+}
+
+impl Front<'_> {
     /// Whether this container runs a PostgreSQL server that takes no logins yet.
-    fn is_recovering(&self, container: &Container, postmasters: &Postmasters) -> bool {
-        let is_early = !self.has_started && self.observations <= EARLY_OBSERVATIONS;
+    fn is_recovering(
+        &self,
+        container: &Container,
+        seen: &Observation<'_>,
+        history: &History,
+    ) -> bool {
+        let is_early = !self.has_started && history.is_early(&container.service, seen.now);
         matches!(container.life, Life::Running(_))
-            && match postmasters.get(&container.service) {
+            && match seen.postmasters.get(&container.service) {
                 Some(Postmaster::NoFile) => is_early && container.listening.is_empty(),
                 Some(Postmaster::NoStatus) => is_early,
                 Some(Postmaster::Starting) => true,
@@ -108,267 +141,194 @@ impl Watch {
             }
     }
 
-    /// `containers` is `None` if the engine has not answered. The services may still work, so their ports stay open.
-    pub(super) fn observe(
-        &mut self,
-        ports: &[Port],
-        containers: Option<&[Container]>,
-        postmasters: &Postmasters,
-    ) -> Report {
-        self.observations = self.observations.saturating_add(1);
-        let is_starting = |it: &&Container| it.life == Life::Running(Health::Starting);
-        let (open, fault) = match containers {
-            None => (
-                self.expected.clone(),
-                Some("the private engine does not answer".to_owned()),
-            ),
-            Some(containers) => {
-                if let Some(it) = containers
-                    .iter()
-                    .find(is_starting)
-                    .filter(|_| !self.has_started)
-                {
-                    return Report::starting(format!(
-                        "waiting for the health check of {}",
-                        it.service
-                    ));
-                }
-                let (recovering, others): (Vec<&Container>, Vec<&Container>) = containers
-                    .iter()
-                    .partition(|it| self.is_recovering(it, postmasters));
-                self.has_started |= recovering.is_empty();
-                let listens = |port: &&Port| {
-                    let mut own = others.iter().filter(|it| it.service == port.service);
-                    self.has_started && own.any(|it| it.listening.contains(&port.target))
-                };
-                let open = BTreeSet::from_iter(ports.iter().filter(listens).map(|it| it.public));
-                self.expected.extend(&open);
-                // Nothing counts as a failure meanwhile, because a standby would only repeat the recovery.
-                if let Some(it) = recovering.first() {
-                    let reason = format!("waiting until {} accepts logins", it.service);
-                    return Report {
-                        ports: open,
-                        ..Report::starting(reason)
-                    };
-                }
-                let fault = containers
-                    .iter()
-                    .find_map(fault)
-                    .or_else(|| self.silent_port(ports, &open));
-                (open, fault)
+    fn observe(&mut self, seen: &Observation<'_>, history: &History) -> State {
+        let all = seen.containers.unwrap_or_default().iter();
+        let members = Vec::from_iter(all.filter(|it| self.members.contains(it.service.as_str())));
+        let (recovering, others): (Vec<&Container>, Vec<&Container>) =
+            (members.iter()).partition(|it| self.is_recovering(it, seen, history));
+        let own = Vec::from_iter(others.iter().filter(|it| it.service == self.service));
+        let waits = own
+            .iter()
+            .any(|it| matches!(it.life, Life::Created | Life::Unstartable));
+        let checked = members
+            .iter()
+            .find(|it| it.life == Life::Running(Health::Starting));
+        self.has_started |= !waits && checked.is_none() && recovering.is_empty();
+        let listens = |port: &&&Port| {
+            self.has_started && own.iter().any(|it| it.listening.contains(&port.target))
+        };
+        self.open = self
+            .ports
+            .iter()
+            .filter(listens)
+            .map(|it| it.public)
+            .collect();
+        self.expected.extend(&self.open);
+        if let Some(it) = recovering.first() {
+            return State::Recovering(format!("waiting until {} accepts logins", it.service));
+        }
+        if self.ports.is_empty() && own.iter().all(|it| history.is_ended_job(it)) {
+            return State::Idle;
+        }
+        // A job on which the service has not waited does not keep it from working.
+        let matters =
+            |it: &&&Container| waits || it.service == self.service || !history.is_ended_job(it);
+        match (
+            members.iter().filter(matters).find_map(|it| it.fault()),
+            checked,
+        ) {
+            (Some(fault), _) => State::Failed(fault),
+            (None, Some(it)) if self.has_started => {
+                State::Failed(format!("{} is starting", it.service))
             }
-        };
-        self.was_up |= fault.is_none();
-        self.failures = if fault.is_some() {
-            self.failures.saturating_add(1)
-        } else {
-            0
-        };
-        let readiness = match fault {
-            None => Readiness::Up,
-            Some(reason) if !self.was_up && open.is_empty() => Readiness::Starting(reason),
-            Some(reason) => Readiness::Unhealthy(reason),
-        };
-        Report {
-            readiness,
-            ports: open,
+            (None, Some(it)) => {
+                State::Starting(format!("waiting for the health check of {}", it.service))
+            }
+            (None, None) if waits => State::Starting(STARTING.to_owned()),
+            (None, None) => self.state_of_ports(seen, history),
         }
     }
 
-    fn silent_port(&self, ports: &[Port], open: &BTreeSet<u16>) -> Option<String> {
-        let is_missed = |it: &&Port| {
-            open.is_empty() || self.expected.contains(&it.public) && !open.contains(&it.public)
+    fn state_of_ports(&self, seen: &Observation<'_>, history: &History) -> State {
+        let silent =
+            |port: &Port| format!("{} does not listen on port {}", port.service, port.target);
+        for port in self
+            .ports
+            .iter()
+            .filter(|it| self.expected.contains(&it.public))
+        {
+            if !self.open.contains(&port.public) {
+                return State::Failed(silent(port));
+            }
+            if !seen.reached.contains(&port.public) {
+                return State::Failed(format!(
+                    "a connection to port {} does not reach {}. Check its networks, and the address on which it listens",
+                    port.public, port.service
+                ));
+            }
+        }
+        match self.ports.first().filter(|_| self.open.is_empty()) {
+            Some(port) if history.is_early(self.service, seen.now) => State::Starting(silent(port)),
+            Some(port) => State::Silent(silent(port)),
+            None => State::Works,
+        }
+    }
+}
+
+/// Follows an application from the creation of its containers.
+pub(super) struct Watch<'a> {
+    fronts: Vec<Front<'a>>,
+    history: History,
+    last_at: Duration,
+    has_worked: bool,
+    /// For how long fronts have failed while none has worked.
+    failed_for: Duration,
+}
+
+impl<'a> Watch<'a> {
+    pub(super) fn new(application: &'a Application, dependencies: &'a Dependencies) -> Self {
+        let front = |service| Front {
+            service,
+            members: dependencies.closure(service),
+            ports: application
+                .ports
+                .iter()
+                .filter(|it| it.service == service)
+                .collect(),
+            has_started: false,
+            expected: BTreeSet::new(),
+            open: BTreeSet::new(),
         };
-        let port = ports.iter().find(is_missed)?;
-        Some(format!(
-            "{} does not listen on port {}",
-            port.service, port.target
-        ))
+        let all = dependencies.services().map(front);
+        Self {
+            fronts: all
+                .filter(|it| application.ports.is_empty() || !it.ports.is_empty())
+                .collect(),
+            history: History {
+                servers: application
+                    .databases
+                    .iter()
+                    .map(|it| it.service.clone())
+                    .collect(),
+                ..History::default()
+            },
+            last_at: Duration::ZERO,
+            has_worked: false,
+            failed_for: Duration::ZERO,
+        }
     }
 
-    /// An application that was never up would fail on the standby too, and each failover interrupts its working parts.
+    pub(super) fn observe(&mut self, seen: &Observation<'_>) -> Report {
+        let containers = seen.containers.unwrap_or_default();
+        for it in containers.iter().filter(|it| it.life != Life::Created) {
+            let History {
+                started_at,
+                servers,
+            } = &mut self.history;
+            started_at.entry(it.service.clone()).or_insert(seen.now);
+            servers.extend((!it.listening.is_empty()).then(|| it.service.clone()));
+        }
+        let mut states = match containers {
+            // The services may still work, so their ports stay open.
+            [] => vec![State::Failed(
+                "the private engine lists no containers".to_owned(),
+            )],
+            _ => Vec::from_iter(
+                self.fronts
+                    .iter_mut()
+                    .map(|it| it.observe(seen, &self.history)),
+            ),
+        };
+        states.sort();
+        let (works, elapsed) = (states.contains(&State::Works), seen.now - self.last_at);
+        let has_failed = match states.last() {
+            Some(State::Idle) => containers.iter().any(|it| it.fault().is_some()),
+            worst => matches!(worst, Some(State::Failed(_))),
+        };
+        self.last_at = seen.now;
+        self.has_worked |= works;
+        if works {
+            self.failed_for = Duration::ZERO;
+        } else if has_failed && !states.iter().any(|it| matches!(it, State::Recovering(_))) {
+            self.failed_for += elapsed;
+        }
+        let ports = BTreeSet::from_iter(self.fronts.iter().flat_map(|it| it.open.iter().copied()));
+        let mut conditions = BTreeSet::from_iter(containers.iter().filter_map(Container::fault));
+        for state in &states {
+            if let State::Silent(reason) | State::Failed(reason) = state {
+                conditions.insert(reason.clone());
+            }
+        }
+        let readiness = match states.pop().unwrap_or(State::Idle) {
+            State::Works => Readiness::Up,
+            State::Silent(_) if works => Readiness::Up,
+            State::Idle => conditions
+                .pop_first()
+                .map_or(Readiness::Up, Readiness::Unhealthy),
+            State::Failed(reason) if self.has_worked || !ports.is_empty() => {
+                Readiness::Unhealthy(reason)
+            }
+            State::Failed(reason)
+            | State::Silent(reason)
+            | State::Starting(reason)
+            | State::Recovering(reason) => Readiness::Starting(reason),
+        };
+        if let Readiness::Starting(reason) | Readiness::Unhealthy(reason) = &readiness {
+            conditions.remove(reason);
+        }
+        Report {
+            readiness,
+            ports,
+            conditions: Vec::from_iter(conditions),
+        }
+    }
+
+    /// Services that run but have never worked would fail on the standby too, and each failover interrupts them.
     pub(super) fn gives_up(&self) -> bool {
-        self.was_up && self.failures >= FAILURES_MAX
+        let may_be_local = self.has_worked || self.fronts.iter().all(|it| !it.has_started);
+        may_be_local && self.failed_for >= FAILURE_MAX
     }
-}
-
-/// Why `compose up` may have failed. The services that wait for a failed one are down too, but have never started.
-pub(super) fn obstacle(containers: &[Container]) -> String {
-    let mut started = containers.iter().filter(|it| it.life != Life::Created);
-    started
-        .find_map(fault)
-        .unwrap_or_else(|| "Docker Compose cannot start the services".to_owned())
-}
-
-fn fault(container: &Container) -> Option<String> {
-    let state = match container.life {
-        Life::Running(Health::Passing) | Life::Completed => return None,
-        Life::Running(Health::Starting) => "is starting",
-        Life::Running(Health::Failing) => "fails its health check",
-        Life::Created | Life::Down => "is not running",
-    };
-    Some(format!("{} {state}", container.service))
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    const PASSING: Life = Life::Running(Health::Passing);
-
-    fn container(service: &str, life: Life, listening: &[u16]) -> Container {
-        let listening = listening.iter().copied().collect();
-        Container {
-            service: service.to_owned(),
-            life,
-            has_restarted: false,
-            listening,
-        }
-    }
-
-    /// The proxy publishes 80 as 8080 and 443 as 8443. Returns the state and the open ports.
-    fn observe(watch: &mut Watch, proxy: &[u16], web: Life) -> (&'static str, Vec<u16>) {
-        let ports = [80, 443].map(|target| Port {
-            service: "proxy".to_owned(),
-            public: 8000 + target,
-            private: 0,
-            target,
-        });
-        let containers = [
-            container("proxy", PASSING, proxy),
-            container("web", web, &[443]),
-            container("job", Life::Completed, &[]),
-        ];
-        summary(watch.observe(&ports, Some(&containers), &Postmasters::new()))
-    }
-
-    fn summary(report: Report) -> (&'static str, Vec<u16>) {
-        let state = match report.readiness {
-            Readiness::Up => "up",
-            Readiness::Starting(_) => "starting",
-            Readiness::Unhealthy(_) => "unhealthy",
-        };
-        (state, Vec::from_iter(report.ports))
-    }
-
-    #[test]
-    fn a_port_is_open_while_its_service_listens_in_an_application_that_has_started() {
-        let (mut watch, starting) = (Watch::default(), Life::Running(Health::Starting));
-        for (proxy, web, state, open) in [
-            (&[80][..], starting, "starting", &[][..]),
-            (&[], PASSING, "starting", &[]),
-            (&[80], PASSING, "up", &[8080]),
-            (&[80], Life::Down, "unhealthy", &[8080]),
-            (&[80], starting, "unhealthy", &[8080]),
-            (&[80, 443], PASSING, "up", &[8080, 8443]),
-            (&[80], PASSING, "unhealthy", &[8080]),
-            (&[], PASSING, "unhealthy", &[]),
-        ] {
-            assert_eq!(observe(&mut watch, proxy, web), (state, open.to_vec()));
-        }
-        assert!(matches!(
-            watch.observe(&[], None, &Postmasters::new()).readiness,
-            Readiness::Unhealthy(_)
-        ));
-    }
-
-    #[test]
-    fn a_copy_gives_up_only_after_a_long_failure_of_what_has_worked() {
-        let mut watch = Watch::default();
-        let mut gives_up_after = |count, web| {
-            (0..count).for_each(|_| drop(observe(&mut watch, &[80], web)));
-            watch.gives_up()
-        };
-        assert!(!gives_up_after(
-            2 * FAILURES_MAX,
-            Life::Running(Health::Failing)
-        ));
-        for _ in 0..2 {
-            assert!(!gives_up_after(1, PASSING));
-            assert!(!gives_up_after(FAILURES_MAX - 1, Life::Down));
-        }
-        assert!(gives_up_after(1, Life::Down));
-    }
-
-    /// `web` listens on 80, and both services publish their port. `last_lines` follow the lock file's seventh line.
-    fn observe_database(
-        watch: &mut Watch,
-        db: &Container,
-        last_lines: Option<&str>,
-    ) -> (&'static str, Vec<u16>) {
-        let ports = [("web", 80), ("db", 5432)].map(|(service, target)| Port {
-            service: service.to_owned(),
-            public: target,
-            private: 0,
-            target,
-        });
-        let text =
-            last_lines.map(|it| format!("1\n/data\n1700000000\n5432\n/run\n*\n  7  0\n{it}"));
-        let postmasters = [("db".to_owned(), Postmaster::of(text.as_deref()))].into();
-        let containers = [container("web", PASSING, &[80]), db.clone()];
-        summary(watch.observe(&ports, Some(&containers), &postmasters))
-    }
-
-    #[test]
-    fn a_recovery_delays_the_ports_and_is_neither_healthy_nor_a_failure() {
-        let (mut watch, long) = (Watch::default(), 2 * FAILURES_MAX);
-        let (silent, listening) = (
-            container("db", PASSING, &[]),
-            container("db", PASSING, &[5432]),
-        );
-        let down = container("db", Life::Down, &[]);
-        for (count, db, status, state, open) in [
-            (1, &silent, None, "starting", &[][..]),
-            (1, &listening, Some(""), "starting", &[]),
-            (long, &listening, Some("starting\n"), "starting", &[]),
-            (1, &listening, Some("ready   \n"), "up", &[80, 5432]),
-            (long, &listening, Some("starting\n"), "starting", &[80]),
-            (1, &down, Some("starting\n"), "unhealthy", &[80]),
-        ] {
-            for _ in 0..count {
-                assert_eq!(
-                    observe_database(&mut watch, db, status),
-                    (state, open.to_vec())
-                );
-                assert!(!watch.gives_up());
-            }
-        }
-    }
-
-    #[test]
-    fn a_server_without_a_status_is_not_held_up() {
-        let (silent, listening) = (
-            container("db", PASSING, &[]),
-            container("db", PASSING, &[5432]),
-        );
-        for (db, status, expected) in [
-            (&listening, None, 0),
-            (&listening, Some(""), EARLY_OBSERVATIONS),
-            (&silent, None, EARLY_OBSERVATIONS),
-        ] {
-            let mut watch = Watch::default();
-            let first_up =
-                (0..FAILURES_MAX).find(|_| observe_database(&mut watch, db, status).0 == "up");
-            assert_eq!(first_up, Some(expected));
-        }
-    }
-
-    #[test]
-    fn a_first_start_is_complete_only_if_it_listens_without_a_restart() {
-        let restarted = Container {
-            has_restarted: true,
-            ..container("db", PASSING, &[5432])
-        };
-        for (db, expected) in [
-            (container("db", PASSING, &[]), FirstStart::Running),
-            (container("db", PASSING, &[5432]), FirstStart::Complete),
-            (container("db", Life::Down, &[]), FirstStart::Interrupted),
-            (restarted, FirstStart::Interrupted),
-        ] {
-            assert_eq!(
-                first_start("db", &[container("other", PASSING, &[1]), db]),
-                expected
-            );
-        }
-    }
-}
+mod tests;

@@ -86,6 +86,8 @@ struct Shared {
     is_leaving: bool,
     warning: Option<Warning>,
     conditions: Vec<String>,
+    /// One line for each failing service of an application, apart from the reason of its readiness.
+    failing_services: Vec<String>,
     approvals: Vec<String>,
     standbys: Vec<String>,
     is_checkpoint_overdue: bool,
@@ -126,6 +128,7 @@ impl Status {
                 is_leaving: false,
                 warning: None,
                 conditions: Vec::new(),
+                failing_services: Vec::new(),
                 approvals: Vec::new(),
                 standbys: Vec::new(),
                 is_checkpoint_overdue: false,
@@ -154,6 +157,10 @@ impl Status {
 
     pub(crate) fn set_readiness(&self, readiness: Readiness) {
         lock(&self.shared).readiness = readiness;
+    }
+
+    pub(crate) fn set_failing_services(&self, lines: Vec<String>) {
+        lock(&self.shared).failing_services = lines;
     }
 
     /// Closes an application's ports for good.
@@ -196,7 +203,10 @@ impl Status {
 
     /// The lines that follow the state and its reason in `/health`.
     pub(super) fn warnings(&self) -> Vec<String> {
-        let conditions = lock(&self.shared).conditions.clone();
+        let conditions = {
+            let shared = lock(&self.shared);
+            [&shared.conditions[..], &shared.failing_services].concat()
+        };
         self.warning().into_iter().chain(conditions).collect()
     }
 

@@ -6,6 +6,7 @@
 use super::store::{Settings, Vm};
 use super::tunnel;
 use anyhow::{Context, Result};
+use rand_core::{OsRng, RngCore};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -151,6 +152,11 @@ fn localise(file: &mut Value, settings: &Settings, dir: &Path) -> Result<()> {
         "volumes": [program, bind(&dir.join(SOCKETS), "/tunnel")],
         "stop_signal": "SIGKILL",
     });
+    // All VMs share this machine's engine, so each takes a random part of guard's subnet.
+    let [third, fourth, ..] = OsRng.next_u32().to_le_bytes();
+    let subnet = format!("198.19.{}.{}/29", 65 + third % 63, fourth & !7);
+    file["networks"] = json!({ "default": { "ipam": { "config": [{ "subnet": subnet }] } } });
+    guard.as_object_mut().map(|it| it.remove("networks"));
     (guard["volumes"], guard["ports"]) = (mounts.into(), json!([]));
     (guard["network_mode"], guard["depends_on"]) = ("service:network".into(), json!(["network"]));
     // The engine's image would otherwise cover /tmp, and with it a bucket in a folder there.

@@ -18,7 +18,7 @@ use synod_bucket::{Credentials, Location};
 use synod_chain::Roots;
 use synod_chain::pinned::Entry;
 use synod_compose::Application;
-use synod_compose::variables::GATEWAY_DOMAIN;
+use synod_compose::variables::{GATEWAY_DOMAIN, REGISTRY_LOGIN};
 use synod_wire::{Address, Hash};
 
 const NODES: &str = "SYNOD_GUARD_NODES";
@@ -229,7 +229,8 @@ fn own_variables(
     path: &Path,
     warnings: &mut Vec<String>,
 ) -> Result<Variables> {
-    let unused = Vec::from_iter(made.values.names().filter(|it| !made.used.contains(*it)));
+    let is_used = |name: &str| made.used.contains(name) || REGISTRY_LOGIN.contains(&name);
+    let unused = Vec::from_iter(made.values.names().filter(|it| !is_used(it)));
     if !unused.is_empty() {
         warnings.push(format!(
             "the compose file does not name these variables of {}: {}",

@@ -36,7 +36,7 @@ pub(crate) struct Output {
     pub yaml: String,
     pub flags: Flags,
     pub application: Application,
-    /// The variables that carry the files and the application's own variables.
+    /// The variables that carry the files, the application's own variables and a registry's login.
     pub packed: Vec<(String, String)>,
     /// All that the file of variables has.
     pub values: Values,

@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use synod_audit::compose::application::reveals_secret;
 use synod_command::files::typed_path;
-use synod_compose::files::{DOTENV, ENVIRONMENT, Files, Item};
-use synod_compose::variables::{self, APP_DOMAIN, APP_ID, GATEWAY_DOMAIN};
+use synod_compose::files::{Content, DOTENV, ENVIRONMENT, Entry, Files, Item};
+use synod_compose::variables::{self, APP_DOMAIN, APP_ID, GATEWAY_DOMAIN, REGISTRY_LOGIN};
 use synod_compose::{Yaml, syntax};
 
 /// Guard supplies these.
@@ -33,7 +33,11 @@ pub(super) fn take_env_files(
         }
         service.remove("env_file");
         let is_overridden = |name: &str| syntax::environment(service).iter().any(|it| it.0 == name);
-        let variables = select(&own, own.names().filter(|it| !is_overridden(it)), notes);
+        // Many files name `.env` here, which also has guard's login.
+        let names = own
+            .names()
+            .filter(|it| !is_overridden(it) && !REGISTRY_LOGIN.contains(it));
+        let variables = select(&own, names, notes);
         if !variables.is_empty() {
             files.0.insert(
                 format!("{ENVIRONMENT}{name}"),
@@ -168,6 +172,28 @@ fn select<'a>(
         ))
     });
     pairs.collect()
+}
+
+/// The variables with which guard logs in to a registry. It is a problem if a service would get them in a file.
+pub(super) fn registry_login(
+    values: &Values,
+    files: &Files,
+    notes: &mut Notes,
+) -> BTreeMap<String, String> {
+    let login = select(values, REGISTRY_LOGIN.into_iter(), notes);
+    let [_, variable, _] = REGISTRY_LOGIN;
+    let Some(password) = login.get(variable).filter(|it| !it.is_empty()) else {
+        return login;
+    };
+    let has_login = |entry: &Entry| matches!(&entry.content, Content::Text(it) if it.contains(variable) && it.contains(password));
+    for (name, item) in &files.0 {
+        if item.entries.iter().any(has_login) {
+            notes.problems.push(format!(
+                "{name}: a service could read {variable} in this mount. Give it a file without that line"
+            ));
+        }
+    }
+    login
 }
 
 /// The variables that Docker Compose substitutes in the file, apart from those that guard supplies.

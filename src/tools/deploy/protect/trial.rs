@@ -13,12 +13,12 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use synod_attest::variables::SECRET_VARIABLE;
 use synod_audit::compose::application::layout::{self, INSTALLER, SOCKET};
-use synod_audit::compose::application::outer::{CACHE, SERVICE};
+use synod_audit::compose::application::outer::{CACHE, NETWORK, SERVICE};
 use synod_command::files::typed_path;
 use synod_command::output;
 use synod_compose::syntax::{Mount, Source, escape};
 use synod_compose::variables::GATEWAY_DOMAIN;
-use synod_compose::{Yaml, paths};
+use synod_compose::{Yaml, networks, paths};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::process::Command;
 use tokio::signal::unix::{SignalKind, signal};
@@ -145,7 +145,7 @@ fn use_own_binary(outer: &mut Yaml, image: &str, warnings: &mut Vec<String>) -> 
 /// Gives the copy this machine's agent, network and ports. Returns each port with the one that it has on loopback.
 fn localise(outer: &mut Yaml, agent: &Path, network: &str) -> Result<Vec<(u16, u16)>> {
     outer.entry("networks").set(
-        "default",
+        NETWORK,
         Yaml::map([("name", network.into()), ("external", true.into())]),
     );
     let service = outer.entry("services").entry(SERVICE);
@@ -239,15 +239,26 @@ impl Trial {
 
     /// Returns this machine's address in the network.
     async fn create_network(&self) -> Result<IpAddr> {
-        // This fails if a killed trial has left the network behind.
-        let created = docker(&["network", "create", &self.project]).output().await;
-        let created =
-            created.context("cannot run docker. Install Docker Engine with its Compose plugin")?;
-        let format = "--format={{(index .IPAM.Config 0).Gateway}}";
+        // A killed trial may have left its network behind.
+        let mut created = docker(&["network", "rm", &self.project])
+            .output()
+            .await
+            .context("cannot run docker. Install Docker Engine with its Compose plugin")?;
+        for subnet in networks::small_subnets() {
+            let words = ["network", "create", "--subnet", &subnet, &self.project];
+            created = docker(&words).output().await?;
+            if created.status.success() {
+                break;
+            }
+        }
+        let format = "--format={{(index .IPAM.Config 0).Subnet}}";
         let found = docker(&["network", "inspect", format, &self.project])
             .output()
             .await?;
-        let address = String::from_utf8_lossy(&found.stdout).trim().parse().ok();
+        let subnet = String::from_utf8_lossy(&found.stdout);
+        let first = subnet.split('/').next().and_then(|it| it.parse().ok());
+        // Docker gives the machine the address after the subnet's own.
+        let address = first.map(|it: Ipv4Addr| Ipv4Addr::from_bits(it.to_bits() + 1).into());
         address.with_context(|| {
             format!(
                 "Docker cannot create a network: {}",

@@ -20,8 +20,8 @@ use synod_compose::settings::{KEY, Settings, Storage};
 use synod_compose::syntax::{Mount, Source};
 use synod_compose::{Application, Risk, Yaml, paths, ports};
 
-/// dstack's guest has this release of Docker, so its kernel has what the engine needs.
-const ENGINE: &str = "docker:26.1-dind";
+/// The release that Docker maintains. `docs/hardware.md` lists what it needs from the guest's kernel.
+const ENGINE: &str = "docker:29-dind";
 
 /// The key of the salts. It is beside the secret of the variables.
 const SALT_KEY: &str = "files.key";
@@ -81,7 +81,7 @@ pub(super) struct Whole {
     pub outer: Yaml,
     pub application: Application,
     pub files: Files,
-    /// The variables that carry `files`.
+    /// The variables that carry `files`, and those with a registry's login.
     pub packed: Vec<(String, String)>,
     /// All that `.env` has.
     pub values: Values,
@@ -110,7 +110,8 @@ pub(super) fn protect(mut file: Yaml, plan: &Plan<'_>, notes: &mut Notes) -> Res
     let published = defaults::apply(&mut file, &values, notes);
     let files = collect(&mut file, &values, &settings, plan, notes)?;
     settings.files = files.hashes()?;
-    let packed = notes.check("files", files.pack()).unwrap_or_default();
+    let mut packed = notes.check("files", files.pack()).unwrap_or_default();
+    packed.extend(environment::registry_login(&values, &files, notes));
     let (outer, application) = wrap(file, settings, &files, earlier, plan, notes)?;
     check_revealed(&application, &files, notes);
     Ok(Whole {

@@ -5,17 +5,43 @@ use super::client::{self, Flags};
 use super::layout::{self, FOLDER, INSTALLED, INSTALLER, SOCKET};
 use anyhow::{Context, Result, ensure};
 use std::net::SocketAddr;
-use synod_compose::{Application, Yaml, files, paths};
+use synod_compose::variables::REGISTRY_LOGIN;
+use synod_compose::{Application, Yaml, files, networks, paths};
 
 pub const SERVICE: &str = "application";
 /// The volume beneath guard's mount.
 pub const CACHE: &str = "synod-cache";
+/// Guard's network. Docker Compose would keep the subnet of an existing `default`.
+pub const NETWORK: &str = "guard";
 const ENGINE: &str = "synod-engine";
 /// dstack's unit for the application has systemd's default of 90 s.
 const STOP_GRACE_PERIOD: &str = "80s";
 
 /// `flags` has the text of `application` as `compose`.
-pub fn file(application: &Application, synod_image: &str, mut flags: Flags) -> Result<Yaml> {
+pub fn file(application: &Application, synod_image: &str, flags: Flags) -> Result<Yaml> {
+    networks::refuse_overlaps(&application.file)?;
+    let mut file = first_layout(application, synod_image, flags)?;
+    let pool = Yaml::map([("subnet", networks::GUARD_SUBNET.into())]);
+    let network = file.entry("networks").entry(NETWORK);
+    network.entry("ipam").set("config", Yaml::list([pool]));
+    let service = file.entry("services").entry(SERVICE);
+    service.set("networks", Yaml::list([NETWORK]));
+    for name in REGISTRY_LOGIN {
+        ensure!(
+            !application.variables.contains(name),
+            "no service may read {name}, with which guard pulls the images. Use a variable of another name"
+        );
+        service.entry("environment").entry(name);
+    }
+    Ok(file)
+}
+
+/// The file as release 0.5.0 wrote it, with neither a network nor a registry's login.
+pub(super) fn first_layout(
+    application: &Application,
+    synod_image: &str,
+    mut flags: Flags,
+) -> Result<Yaml> {
     let engine = application
         .settings
         .engine

@@ -101,9 +101,12 @@ fn compare(
         file.get("services").get(outer::SERVICE),
         client.flags.clone(),
     );
+    let expected = match file.get("networks") {
+        Yaml::Null => outer::first_layout(application, image(INSTALLER), flags)?,
+        _ => outer::file(application, image(INSTALLER), flags)?,
+    };
     ensure!(
-        client.value("dir") == Some(paths::DIR)
-            && *file == outer::file(application, image(INSTALLER), flags)?,
+        client.value("dir") == Some(paths::DIR) && *file == expected,
         "the file is not the one for this application. Write it again with `synod compose protect`"
     );
     Ok(())

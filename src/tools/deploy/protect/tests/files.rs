@@ -408,3 +408,31 @@ fn an_old_engine_is_refused_for_a_newer_key() {
     assert!(project.refusal(&text("26.1")).contains("post_start"));
     project.make(&text("28"));
 }
+
+#[test]
+fn only_guard_gets_the_login_of_a_registry() {
+    let project = Project::new(&[(
+        ".env",
+        "OWN=1\nDSTACK_DOCKER_USERNAME=owner\nDSTACK_DOCKER_PASSWORD=token\n",
+    )]);
+    let file = |keys| format!("services: {{app: {{image: 'store:1', {keys}}}}}");
+    let whole = project.make(&file("env_file: .env")).whole.unwrap();
+    assert!(
+        whole
+            .packed
+            .contains(&("DSTACK_DOCKER_PASSWORD".to_owned(), "token".to_owned()))
+    );
+    let names = whole.files.0.values().flat_map(|it| it.variables.keys());
+    assert_eq!(Vec::from_iter(names), ["OWN"]);
+    for keys in [
+        "volumes: ['./.env:/app/.env:ro']",
+        "environment: [DSTACK_DOCKER_PASSWORD]",
+    ] {
+        assert!(
+            project
+                .refusal(&file(keys))
+                .contains("DSTACK_DOCKER_PASSWORD"),
+            "{keys}"
+        );
+    }
+}

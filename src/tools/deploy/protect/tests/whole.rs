@@ -61,7 +61,12 @@ fn the_shop_keeps_its_services_and_gets_the_nodes_protections() {
         .filter_map(Value::as_str);
     assert_eq!(
         Vec::from_iter(allowed.filter(|it| !it.starts_with("SYNOD_"))),
-        ["POSTGRES_PASSWORD"]
+        [
+            "DSTACK_DOCKER_PASSWORD",
+            "DSTACK_DOCKER_REGISTRY",
+            "DSTACK_DOCKER_USERNAME",
+            "POSTGRES_PASSWORD"
+        ]
     );
 
     let (original, inner) = (Yaml::parse(&shop()).unwrap(), inner(&made));
@@ -229,6 +234,7 @@ fn a_service_that_could_bypass_guard_or_run_the_hosts_code_is_refused() {
         ("volumes: {data: /data}", "list"),
         ("volumes: [{data: /data}]", "without a space"),
         ("depends_on: [missing]", "missing"),
+        ("environment: {A: $DSTACK_DOCKER_PASSWORD}", "no service"),
         ("ports: ['9180:80']", "--health"),
         ("ports: ['8089-8091:79-81']", "8090"),
     ] {
@@ -248,8 +254,9 @@ fn the_audit_notices_an_edit_of_either_file() {
         ("--dir=/synod/data", "--dir=/synod"),
         ("- --replicate", "- --replicate\\n      - --commit-on=fsync"),
         ("8000:8000", "8000:20000"),
+        ("198.19.64.0/18", "172.18.0.0/16"),
         ("POSTGRES_PASSWORD: null", "DOCKER_HOST: null"),
-        ("image: docker:26.1-dind@", "image: other@"),
+        ("image: docker:29-dind@", "image: other@"),
         (&pinned, "nginx:1.28"),
         (
             "            restart: always",
