@@ -119,6 +119,9 @@ def conditions(folder: Path) -> None:
         run("docker", "exec", it.container(copy), "iptables", "-D", "OUTPUT", "1")
         it.copy_that_is("serving")
 
+        run("docker", "restart", it.container(copy))
+        assert fetch(it.address(it.copy_that_is("serving")), 8000)
+
 
 def restore(folder: Path) -> None:
     """Redis behind `synod connect` goes back to a volume snapshot."""

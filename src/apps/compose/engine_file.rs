@@ -1,8 +1,9 @@
-//! The Docker Compose file that the private engine runs. It differs from the user's only in volumes, ports, the default
-//! bridge and pulling.
+//! The Docker Compose file that the private engine runs. It differs from the user's only in volumes, ports, networks and
+//! pulling.
 
 use crate::application::Application;
 use crate::files;
+use crate::networks;
 use crate::paths::{self, DIR, LOCAL, ROOT, SOCKET, VOLUMES};
 use crate::settings::{KEY, Storage};
 use crate::syntax::{Mount, Source};
@@ -47,7 +48,8 @@ pub fn engine_file(application: &Application, unfinished: &BTreeSet<String>) -> 
         // Guard has pulled each image by its digest, so a failover needs no registry.
         service.remove("pull_policy");
     }
-    crate::networks::replace_default_bridge(&mut file);
+    networks::replace_default_bridge(&mut file);
+    networks::fix_all_subnets(&mut file);
     file
 }
 

@@ -25,8 +25,7 @@ pub fn small_subnets() -> impl Iterator<Item = String> {
 /// Fails if a network of the file would take away one of guard's routes.
 pub fn refuse_overlaps(file: &Yaml) -> Result<()> {
     for (name, network) in file.get("networks").entries() {
-        let pools = network.get("ipam").get("config").items().iter();
-        for subnet in pools.filter_map(|it| it.get("subnet").text()) {
+        for subnet in subnets(network) {
             for (reserved, user) in RESERVED {
                 ensure!(
                     !overlap(subnet, reserved),
@@ -37,6 +36,11 @@ pub fn refuse_overlaps(file: &Yaml) -> Result<()> {
         }
     }
     Ok(())
+}
+
+fn subnets(network: &Yaml) -> impl Iterator<Item = &str> {
+    let pools = network.get("ipam").get("config").items().iter();
+    pools.filter_map(|it| it.get("subnet").text())
 }
 
 fn overlap(one: &str, other: &str) -> bool {
@@ -66,6 +70,48 @@ pub(crate) fn replace_default_bridge(file: &mut Yaml) {
     if is_used {
         file.entry("networks").entry(BRIDGE);
     }
+}
+
+/// If any network has a fixed subnet, gives one to all. Docker Compose creates networks in a random order at each start,
+/// so another network could take that subnet first.
+pub(crate) fn fix_all_subnets(file: &mut Yaml) {
+    let networks = file.get("networks").entries().iter();
+    let fixed = Vec::from_iter(networks.flat_map(|it| subnets(&it.1)).map(str::to_owned));
+    if fixed.is_empty() {
+        return;
+    }
+    // These are Docker's own pools.
+    let large = (18..32).map(|it| format!("172.{it}.0.0/16"));
+    let small = (0..16).map(|it| format!("192.168.{}.0/20", 16 * it));
+    let mut free = large
+        .chain(small)
+        .filter(|it| !fixed.iter().any(|other| overlap(it, other)));
+    file.entry("networks").entry("default");
+    for (index, (_, network)) in file.entry("networks").entries_mut().iter_mut().enumerate() {
+        if subnets(network).next().is_none()
+            && let Some(subnet) = free.next()
+        {
+            let pool = Yaml::map([("subnet", subnet.into())]);
+            network.entry("ipam").set("config", Yaml::list([pool]));
+        }
+        // On the simulator, bridges outlive guard. One of another name would keep the subnet's route.
+        let name = network
+            .entry("driver_opts")
+            .entry("com.docker.network.bridge.name");
+        if name.is_null() {
+            *name = format!("synod{index}").into();
+        }
+    }
+}
+
+#[test]
+fn no_network_can_take_the_fixed_subnet_of_another() {
+    let text = "networks: {a: , b: {ipam: {config: [subnet: 172.18.5.0/24]}}}";
+    let mut file = Yaml::parse(text).unwrap();
+    fix_all_subnets(&mut file);
+    let found =
+        ["a", "b", "default"].map(|it| String::from_iter(subnets(file.get("networks").get(it))));
+    assert_eq!(found, ["172.19.0.0/16", "172.18.5.0/24", "172.20.0.0/16"]);
 }
 
 #[test]

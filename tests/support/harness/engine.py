@@ -73,7 +73,8 @@ def _publish(server: socket.socket, pid: int, port: int) -> None:
 
 class Engine(socketserver.StreamRequestHandler):
     services: dict[str, tuple["subprocess.Popen[bytes]", int]] = {}  # noqa: RUF012 (one engine runs in each process)
-    created: set[str] = set()  # noqa: RUF012
+    # The variables of each container.
+    created: dict[str, dict[str, str]] = {}  # noqa: RUF012
 
     def handle(self) -> None:
         line = self.rfile.readline().decode()
@@ -88,12 +89,13 @@ class Engine(socketserver.StreamRequestHandler):
         match path.split("/")[1:]:
             case ["containers", name, "json"] if name not in self.services:
                 labels = {"com.docker.compose.service": name}
-                return {"State": {"Status": "created"}, "RestartCount": 0, "Config": {"Labels": labels}}
+                return {"Id": name, "State": {"Status": "created"}, "RestartCount": 0, "Config": {"Labels": labels}}
             case ["containers", name, "json"]:
                 process = self.services[name][0]
                 code = process.poll()
                 state = {"Status": "running" if code is None else "exited", "ExitCode": code or 0, "Pid": process.pid}
-                return {"State": state, "RestartCount": 0, "Config": {"Labels": {"com.docker.compose.service": name}}}
+                labels = {"com.docker.compose.service": name}
+                return {"Id": name, "State": state, "RestartCount": 0, "Config": {"Labels": labels}}
             case ["containers", _]:
                 return [{"Id": it} for it in self.created]
         return {}
@@ -103,11 +105,12 @@ class Engine(socketserver.StreamRequestHandler):
 
         file = yaml.safe_load(FILE.read_text())
         for name, service in file["services"].items():
-            own = environment(service, variables)
+            if "config" in words:
+                environment(service, variables)
             if "create" in words:
-                self.created.add(name)
-            if "up" in words and name not in self.services and words[-1] == name:
-                self._start(name, service, file.get("volumes", {}), own)
+                self.created[name] = environment(service, variables)
+            if {"up", "start"} & set(words) and name not in self.services and words[-1] == name:
+                self._start(name, service, file.get("volumes", {}), self.created[name])
             if "stop" in words and name in self.services and words[-1] in ("stop", name):
                 process, stop_signal = self.services.pop(name)
                 process.send_signal(stop_signal)

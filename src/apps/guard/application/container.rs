@@ -28,6 +28,7 @@ pub(super) enum Life {
 
 #[derive(Clone)]
 pub(super) struct Container {
+    pub id: String,
     pub service: String,
     pub life: Life,
     pub pid: u64,
@@ -42,6 +43,7 @@ impl Container {
         let (health, pid) = (&state["Health"], state["Pid"].as_u64().unwrap_or_default());
         let service = labels["com.docker.compose.service"].as_str();
         Self {
+            id: about["Id"].as_str().unwrap_or_default().to_owned(),
             service: service.unwrap_or_default().to_owned(),
             life: match (state["Status"].as_str(), state["ExitCode"].as_i64()) {
                 (Some("running"), _) => Life::Running(match health["Status"].as_str() {
@@ -78,6 +80,7 @@ impl Container {
     #[cfg(test)]
     pub(super) fn example(service: &str, life: Life, listening: &[u16]) -> Self {
         Self {
+            id: String::new(),
             service: service.to_owned(),
             life,
             pid: 0,

@@ -17,11 +17,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::path::Path;
 use std::pin::pin;
+use std::process::Stdio;
 use std::time::{Duration, SystemTime};
 use synod_compose::dependencies::Dependencies;
 use synod_compose::paths::{DIR, LOCAL};
 use synod_compose::settings::Storage;
 use synod_compose::{Application, Database, Port, engine_file};
+use tokio::process::Command;
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -232,8 +234,7 @@ async fn supervise(
         if let Some(containers) = &mut containers {
             containers.iter_mut().for_each(|it| starts.correct(it));
             for service in starts.take_due(containers, now) {
-                let up =
-                    compose.command(&["up", "--detach", "--no-recreate", "--no-deps", service]);
+                let up = start_command(application, compose, service, containers);
                 let service = service.to_owned();
                 starting.spawn(async move { (service, Job::succeeds(up).await) });
                 logs.interrupt(now);
@@ -270,6 +271,28 @@ async fn supervise(
     Err(anyhow!(
         "no service has worked for minutes, so this copy makes way for a standby"
     ))
+}
+
+/// The engine's own command is much quicker. But only Docker Compose runs hooks and copies configs and secrets.
+fn start_command(
+    application: &Application,
+    compose: &Compose,
+    service: &str,
+    containers: &[Container],
+) -> Command {
+    let definition = application.file.get("services").get(service);
+    let is_plain = ["configs", "post_start", "pre_start", "secrets"]
+        .iter()
+        .all(|it| definition.get(it).is_null());
+    let own = containers.iter().filter(|it| it.service == service);
+    match Vec::from_iter(own.map(|it| it.id.as_str())) {
+        ids if is_plain && !ids.is_empty() => {
+            let mut command = engine::docker(&["start"]);
+            command.args(ids).stdout(Stdio::null());
+            command
+        }
+        _ => compose.command(&["up", "--detach", "--no-recreate", "--no-deps", service]),
+    }
 }
 
 /// Copies the services' output to guard's. Docker Compose follows only the containers that run when it begins, so it
