@@ -41,7 +41,7 @@ FILES = {
     "compose.yaml": COMPOSE,
     "start.sh": START,
     ".env": f"VALUE='{VALUE}'\nNAME={MARK}\n",
-    "web.env": f"\ufeffFROM_FILE=${{NAME}}-file\r\n",
+    "web.env": "\ufeffFROM_FILE=${NAME}-file\r\n",
     "key.pem": f"{MARK}-key",
     "site/index.txt": f"{MARK}-1",
     "starts.txt": f"{MARK}\n",
@@ -61,7 +61,8 @@ def check(folder: Path) -> None:
     with simulated.deployment(folder, PYTHON, copies=1) as it, patch.dict(os.environ, IN_SHELL=MARK):
 
         def get(path: str) -> str:
-            return eventually(path, lambda: fetch(it.address(it.copy_that_is("serving")), 8000, path))
+            address = it.address(it.copy_that_is("serving"))
+            return eventually(path, lambda: fetch(address, 8000, path))
 
         it.write(FILES)
         output = it.deploy()

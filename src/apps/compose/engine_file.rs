@@ -57,6 +57,11 @@ fn mount(application: &Application, item: &Yaml, unfinished: &BTreeSet<String>) 
     let mount = Mount::of(item);
     let mut long = mount.long_form(item);
     match &mount.source {
+        Source::Volume(_) if let Some(part) = files::part(&application.settings.files, item) => {
+            long.remove("volume");
+            long.set("type", "bind");
+            long.set("source", files::path_of_part(&part));
+        }
         Source::Volume(name) => {
             let is_local = application
                 .volumes_with(Storage::Local)

@@ -153,6 +153,26 @@ pub fn mounted<'a>(file: &'a Yaml, service: &'a Yaml) -> Vec<(String, String)> {
     found
 }
 
+/// The path below guard's volumes that this item of a service's `volumes` mounts, if that is a part of a volume with the
+/// owner's files.
+///
+/// Guard mounts such a part itself, because some builds of Docker Compose ignore `subpath`, and mount the whole volume.
+pub fn part(hashes: &Hashes, item: &Yaml) -> Option<String> {
+    let (volume, subpath) = (
+        item.get("source").text()?,
+        item.get("volume").get("subpath").text()?,
+    );
+    let path = syntax::clean_path(&syntax::literal(subpath)?);
+    hashes
+        .contains_key(&format!("{VOLUME}{volume}"))
+        .then(|| format!("{volume}{path}"))
+}
+
+/// Where guard's container has a [`part`].
+pub fn path_of_part(part: &str) -> String {
+    format!("/synod/parts/{}", hash(part))
+}
+
 fn is_configuration(path: &str) -> bool {
     [".conf", ".cnf"]
         .iter()

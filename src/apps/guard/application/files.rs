@@ -3,7 +3,8 @@
 //! No service runs meanwhile. Errors and logs name an item, but never a path inside it, because logs can be public.
 
 use super::cleaning::remove;
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
+use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, Permissions};
 use std::io::{ErrorKind, Write};
@@ -60,6 +61,65 @@ pub(super) fn deliver(files: &Files, dir: &Path, new: &BTreeSet<String>) -> Resu
         }
     }
     Ok(())
+}
+
+/// The mounts of the files and folders that services get from within a volume. Dropping it unmounts them.
+///
+/// A mount keeps its inode, so a service that has the whole volume cannot lead another's mount elsewhere with a link.
+pub(super) struct Parts(BTreeSet<String>);
+
+impl Parts {
+    /// `dir` is guard's mount.
+    pub(super) fn mount(application: &Application, dir: &Path) -> Result<Self> {
+        let mut parts = Self(BTreeSet::new());
+        for (name, service) in application.file.get("services").entries() {
+            for item in service.get("volumes").items() {
+                let Some(part) = files::part(&application.settings.files, item) else {
+                    continue;
+                };
+                let (source, target) = (
+                    place(&dir.join(ROOT).join(VOLUMES), &part),
+                    files::path_of_part(&part),
+                );
+                ensure!(
+                    source.canonicalize().is_ok_and(|it| it == source),
+                    "{name} mounts {part}, which is gone or is a link. Remove that mount, or restore a volume snapshot"
+                );
+                if parts.0.insert(target.clone()) {
+                    bind(&source, Path::new(&target))
+                        .with_context(|| format!("cannot mount {part}"))?;
+                }
+            }
+        }
+        Ok(parts)
+    }
+}
+
+impl Drop for Parts {
+    fn drop(&mut self) {
+        for target in &self.0 {
+            // It also ends with guard's container.
+            let _ = umount2(target.as_str(), MntFlags::MNT_DETACH);
+        }
+    }
+}
+
+fn bind(source: &Path, target: &Path) -> Result<()> {
+    // A killed runner leaves its mount, and any runner leaves the mount point.
+    let _ = umount2(target, MntFlags::MNT_DETACH);
+    let _ = fs::remove_file(target).or_else(|_| fs::remove_dir(target));
+    fs::create_dir_all(target.with_file_name(""))?;
+    match source.is_dir() {
+        true => fs::create_dir(target)?,
+        false => fs::write(target, "")?,
+    }
+    Ok(mount(
+        Some(source),
+        target,
+        None::<&str>,
+        MsFlags::MS_BIND,
+        None::<&str>,
+    )?)
 }
 
 /// Applies what the owner has changed since the last delivery. Files can depend on each other, as a database and its log

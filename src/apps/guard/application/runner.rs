@@ -58,6 +58,7 @@ pub(super) async fn run(
     Report::starting(STARTING).publish()?;
     let mut engine = Engine::start(None)?;
     let unfinished = lay_out(application, &folders)?;
+    let _parts = files::Parts::mount(application, Path::new(DIR))?;
     let serve = async {
         write_file(application, compose, &unfinished).await?;
         create(application, compose, &folders, unfinished).await?;

@@ -48,6 +48,11 @@ impl Values {
     }
 
     fn parse(&mut self, text: &str, place: &str, format: Format, outer: &Self) -> Result<()> {
+        // A comment at the start would hide all variables.
+        ensure!(
+            !text.contains('\r'),
+            "a line ends in a lone carriage return. Save the file with LF or CRLF"
+        );
         let (mut rest, mut line) = (text, 1);
         while !rest.is_empty() {
             let (assignment, next) =
@@ -209,6 +214,7 @@ mod tests {
             "A='secret'x",
             "A B=secret",
             "A=${secret",
+            "# note\rA=secret",
         ] {
             assert!(
                 !format!("{:#}", value(text).unwrap_err()).contains("secret"),

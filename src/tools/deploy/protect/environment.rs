@@ -88,7 +88,9 @@ fn remove_variable(service: &mut Yaml, name: &str) {
 /// Moves the passwords in `environment` to the services' items, with every other value that contains one. A password that
 /// the file also has elsewhere stays, for the audit to refuse.
 pub(super) fn take_passwords(file: &mut Yaml, files: &mut Files, notes: &mut Notes) {
-    let (mut passwords, mut elsewhere) = (Vec::new(), file.get("configs").scalars());
+    let configs = file.get("configs").entries().iter();
+    let mut elsewhere = Vec::from_iter(configs.filter_map(|it| it.1.get("content").text()));
+    let mut passwords = Vec::new();
     for (_, service) in file.get("services").entries() {
         for (name, text) in syntax::environment(service) {
             let text = text.unwrap_or_default();
