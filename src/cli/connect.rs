@@ -11,8 +11,8 @@ use synod_net::application::Identity;
 use synod_wire::Address;
 
 const EXAMPLES: &str = "\
-The port must be under `tls` in the application's x-synod. Everybody can reach it, so the service needs its own login.
-See docs/applications.md.
+Everybody can reach a port under `tls` in the application's x-synod, so the service needs its own login. Any other port
+needs `owner-access: full` and the owner's key. See docs/applications.md.
 
 Examples:
   synod connect shop
@@ -51,6 +51,8 @@ pub(crate) fn command() -> Command {
             .value_parser(synod_input::duration)
             .default_value("60s"),
         ])
+        .next_help_heading("For a port that is not published")
+        .args(owner_options())
         .next_help_heading("Without a deployment")
         .args(
             [
@@ -71,6 +73,22 @@ pub(crate) fn command() -> Command {
             ]
             .map(by_hand),
         )
+}
+
+#[cfg(feature = "operator")]
+fn owner_options() -> impl Iterator<Item = Arg> {
+    let service = flag(
+        "service",
+        "SERVICE",
+        "Its service, if several listen on that port",
+    );
+    let all = crate::owner::key_options().into_iter().chain([service]);
+    all.map(|it| it.requires("application"))
+}
+
+#[cfg(not(feature = "operator"))]
+fn owner_options() -> [Arg; 0] {
+    []
 }
 
 fn listen(text: &str) -> Result<SocketAddr, &'static str> {
@@ -130,23 +148,24 @@ pub(crate) fn run(args: &ArgMatches) -> Result<()> {
         .filter(|it| it.len() == 1)
         .and_then(BTreeSet::first);
     let port = args.get_one::<u16>("port").or(only).copied();
-    if let Some(ports) = ports.filter(|all| port.is_none_or(|it| !all.contains(&it))) {
-        ensure!(
-            !ports.is_empty(),
-            "the application has no port with TLS. Add `tls: [PORT]` to its x-synod, and deploy it"
-        );
-        let ports = Vec::from_iter(ports.iter().map(u16::to_string)).join(", ");
-        anyhow::bail!("pass --port with one of the application's ports with TLS: {ports}");
+    let port = port.with_context(|| match ports.as_ref().filter(|it| !it.is_empty()) {
+        Some(ports) => {
+            let ports = Vec::from_iter(ports.iter().map(u16::to_string)).join(", ");
+            format!("pass --port with one of the application's ports with TLS: {ports}")
+        }
+        None => "pass the application's --port".to_owned(),
+    })?;
+    let listen = args.get_one("listen").copied();
+    let listen = listen.unwrap_or((Ipv4Addr::LOCALHOST, port).into());
+    #[cfg(feature = "operator")]
+    if ports.is_some_and(|it| !it.contains(&port)) || args.contains_id("service") {
+        return synod_command::runtime::block_on(crate::owner::tunnel::run(args, port, listen))?;
     }
-    let port = port.context("pass the application's --port")?;
     synod_guard::connect::run(Options {
         target: first,
         reload: Box::new(move || Some(target(&own).ok()?.0)),
         port,
-        listen: args
-            .get_one("listen")
-            .copied()
-            .unwrap_or((Ipv4Addr::LOCALHOST, port).into()),
+        listen,
         timeout: *args.get_one("timeout").context("--timeout")?,
     })
 }

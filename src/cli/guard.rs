@@ -77,7 +77,7 @@ pub(crate) fn command() -> Command {
 }
 
 pub(crate) fn run(args: &ArgMatches) -> ExitCode {
-    log::start();
+    log::start(args);
     let result = match args.subcommand() {
         Some(("exec", args)) => replicated::exec(args),
         Some(("health", args)) => replicated::health(args),
@@ -89,8 +89,27 @@ pub(crate) fn run(args: &ArgMatches) -> ExitCode {
     };
     ExitCode::from(result.unwrap_or_else(|failure| {
         tracing::info!("{}", failure.message);
+        if args.subcommand().is_none() && is_application(args) {
+            // The first error is the one that matters.
+            drop(show_failure(args));
+        }
         failure.exit as u8
     }))
+}
+
+/// Whether this is the guard in the container of a whole application.
+fn is_application(args: &ArgMatches) -> bool {
+    args.contains_id("compose") && std::process::id() == 1
+}
+
+fn show_failure(args: &ArgMatches) -> anyhow::Result<()> {
+    let names = synod_guard::copy::Names {
+        socket: required(args, "dstack-socket")?,
+        counter: required(args, "counter")?,
+        owner: args.get_one("owner").copied().map(Address),
+    };
+    let compose: String = required(args, "compose")?;
+    synod_guard::copy::show_failure(required(args, "health")?, names, &compose)
 }
 
 fn start(args: &ArgMatches) -> Result<u8, Failure> {

@@ -133,6 +133,10 @@ pub fn main_with(extension: Extension) -> ExitCode {
             ExitCode::SUCCESS
         }
         Err(why) => {
+            #[cfg(feature = "operator")]
+            if let Some(owner::CommandFailed(code)) = why.downcast_ref() {
+                return ExitCode::from(*code);
+            }
             // Standard error may be the log file, which must end with this line.
             log_queue::flush();
             log_queue::warn(&format!("synod: {}", output::told(&why)));

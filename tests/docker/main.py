@@ -27,6 +27,9 @@ CHECKS = {
     "restore": "journeys.restore",
     "files": "private_files.check",
     "trial": "whole.trial",
+    "access-levels": "access.levels",
+    "access-full": "access.full",
+    "large-copy": "access.large_copy",
 }
 # These restart the engine, or change the firewall and files of the system.
 INVASIVE = {

@@ -14,6 +14,8 @@ from machine import TIMEOUT_S, eventually, report
 from probes import fetch
 
 NAME = "web"
+# The first development account, with which the commands sign on the simulator.
+OWNER = "0xf39Fd6e51aad88F6F4ce6aB8827279cffFb92266"
 
 
 class Deployment:

@@ -2,6 +2,7 @@
 //! the file through this module, so they agree on what is protected.
 
 use crate::databases::{self, Database, Findings};
+use crate::paths::{DIR, LOCAL, ROOT, VOLUMES};
 use crate::ports::{self, Port};
 use crate::settings::{self, KEY, Settings, Storage};
 use crate::syntax::{Mount, Source};
@@ -32,6 +33,16 @@ pub struct Application {
 pub struct Volume {
     pub name: String,
     pub storage: Storage,
+}
+
+impl Volume {
+    /// Where its files are in guard's container.
+    pub fn folder(&self) -> String {
+        match self.storage {
+            Storage::Write | Storage::Fsync => format!("{DIR}/{ROOT}/{VOLUMES}/{}", self.name),
+            Storage::Local => format!("{LOCAL}/{}", self.name),
+        }
+    }
 }
 
 /// A file or folder of the guest that guard's container passes on to a service.
@@ -66,13 +77,15 @@ impl Application {
         require_known("presets", settings.presets.keys(), "service", &services)?;
         require_known("caches", settings.caches.iter(), "service", &services)?;
         require_known("volumes", settings.volumes.keys(), "mounted volume", &known)?;
-        require_known("adopt", settings.adopt.iter(), "mounted volume", &known)?;
-        if let Some(name) = settings
-            .adopt
-            .as_ref()
-            .filter(|it| settings.volumes.get(*it) == Some(&Storage::Local))
-        {
-            bail!("{KEY}: adopt: the volume {name} is local. Remove it from `volumes`");
+        for (key, names) in [
+            ("adopt", &BTreeSet::from_iter(settings.adopt.clone())),
+            ("import", &settings.import),
+        ] {
+            require_known(key, names.iter(), "mounted volume", &known)?;
+            let is_local = |it: &&String| settings.volumes.get(*it) == Some(&Storage::Local);
+            if let Some(name) = names.iter().find(is_local) {
+                bail!("{KEY}: {key}: the volume {name} is local. Remove it from `volumes`");
+            }
         }
         let databases = databases::find(&file, &settings, &mut findings);
         let ports = ports::read(&file, &mut findings.warnings)?;

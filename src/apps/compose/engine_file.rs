@@ -1,10 +1,11 @@
-//! The Docker Compose file that the private engine runs. It differs from the user's only in volumes, ports, networks and
-//! pulling.
+//! The Docker Compose file that the private engine runs. It differs from the user's only in volumes, ports, networks,
+//! logging and pulling.
 
 use crate::application::Application;
 use crate::files;
 use crate::networks;
-use crate::paths::{self, DIR, LOCAL, ROOT, SOCKET, VOLUMES};
+use crate::owner_access::OwnerAccess;
+use crate::paths::{self, SOCKET, SYSLOG};
 use crate::settings::{KEY, Storage};
 use crate::syntax::{Mount, Source};
 use crate::yaml::Yaml;
@@ -21,14 +22,10 @@ pub fn engine_file(application: &Application, unfinished: &BTreeSet<String>) -> 
     }
     file.remove("volumes");
     for volume in &application.volumes {
-        let folder = match volume.storage {
-            Storage::Write | Storage::Fsync => format!("{DIR}/{ROOT}/{VOLUMES}/{}", volume.name),
-            Storage::Local => format!("{LOCAL}/{}", volume.name),
-        };
         let options = Yaml::map([
             ("type", "none".into()),
             ("o", "bind".into()),
-            ("device", folder.into()),
+            ("device", volume.folder().into()),
         ]);
         file.entry("volumes")
             .set(&volume.name, Yaml::map([("driver_opts", options)]));
@@ -47,10 +44,24 @@ pub fn engine_file(application: &Application, unfinished: &BTreeSet<String>) -> 
         );
         // Guard has pulled each image by its digest, so a failover needs no registry.
         service.remove("pull_policy");
+        let is_logged = service.get("logging").get("driver").text() != Some("none");
+        if is_logged && application.settings.owner_access >= OwnerAccess::Logs {
+            service.set("logging", logging(name));
+        }
     }
     networks::replace_default_bridge(&mut file);
     networks::fix_all_subnets(&mut file);
     file
+}
+
+/// Sends a service's output to guard, which keeps it longer than the container.
+fn logging(service: &str) -> Yaml {
+    let options = Yaml::map([
+        ("syslog-address", format!("unixgram://{SYSLOG}").into()),
+        ("syslog-format", "rfc5424".into()),
+        ("tag", service.into()),
+    ]);
+    Yaml::map([("driver", "syslog".into()), ("options", options)])
 }
 
 fn mount(application: &Application, item: &Yaml, unfinished: &BTreeSet<String>) -> Yaml {

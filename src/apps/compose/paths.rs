@@ -17,6 +17,11 @@ pub const ENGINE: &str = "/var/lib/docker";
 /// The volumes that the file declares local.
 pub const LOCAL: &str = "/var/lib/docker/synod/local";
 
+/// The runner's socket for the owner's sessions.
+pub const SESSIONS: &str = "/run/synod/sessions.sock";
+/// Guard's socket for the services' output, in the format of RFC 5424.
+pub const SYSLOG: &str = "/run/synod/syslog.sock";
+
 /// Where guard's container has the guest path with this index.
 pub fn guest(index: usize) -> String {
     format!("/synod/guest/{index}")

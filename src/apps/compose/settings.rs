@@ -1,6 +1,7 @@
 //! The key `x-synod`, which Docker Compose ignores.
 
 use crate::files::Hashes;
+use crate::owner_access::{self, OwnerAccess};
 use crate::presets::{self, Preset};
 use crate::risks::Risk;
 use crate::yaml::Yaml;
@@ -8,13 +9,16 @@ use anyhow::{Context, Result, bail, ensure};
 use std::collections::{BTreeMap, BTreeSet};
 
 pub const KEY: &str = "x-synod";
-const KEYS: [&str; 11] = [
+const KEYS: [&str; 14] = [
     "adopt",
     "caches",
     "engine",
     "files",
     "gateway-domain",
+    "import",
     "own-tls",
+    "owner-access",
+    "owner-key",
     "platforms",
     "presets",
     "tls",
@@ -61,8 +65,13 @@ pub struct Settings {
     /// The files that travel with the variables.
     pub files: Hashes,
     pub gateway_domain: Option<String>,
+    /// The volumes whose first files come from the owner.
+    pub import: BTreeSet<String>,
     /// The published ports of databases that end TLS themselves.
     pub own_tls: BTreeSet<u16>,
+    pub owner_access: OwnerAccess,
+    /// The address that may use that access. Guard's `--owner` may only read logs.
+    pub owner_key: Option<[u8; 20]>,
     /// As dstack names them. It is never empty.
     pub platforms: BTreeSet<&'static str>,
     /// By service. `None` turns a preset off.
@@ -88,6 +97,15 @@ impl Settings {
                 .set(&key, value)
                 .with_context(|| format!("{KEY}: {typed}"))?;
         }
+        let is_full = settings.owner_access == OwnerAccess::Full;
+        ensure!(
+            !is_full || settings.owner_key.is_some(),
+            "{KEY}: `owner-access: full` needs the account that gets it. Add `owner-key: ADDRESS`"
+        );
+        ensure!(
+            is_full || settings.import.is_empty(),
+            "{KEY}: `import` lets the owner write the data. Add `owner-access: full` and `owner-key: ADDRESS`"
+        );
         if settings.platforms.is_empty() {
             settings.platforms.insert(PLATFORMS[0].1);
         }
@@ -105,6 +123,9 @@ impl Settings {
                 }
             }
             "gateway-domain" => self.gateway_domain = Some(domain(text(value)?)?),
+            "import" => self.import = list(value, "[uploads]", |it| Ok(it.to_owned()))?,
+            "owner-access" => self.owner_access = access(text(value)?)?,
+            "owner-key" => self.owner_key = Some(address(text(value)?)?),
             "own-tls" => self.own_tls = list(value, "[5432]", port)?,
             "platforms" => self.platforms = list(value, "[tdx, sev-snp]", platform)?,
             "presets" => {
@@ -133,10 +154,13 @@ impl Settings {
     /// The value of [`KEY`] in one spelling, so that the compose hash does not depend on how it was typed.
     pub fn to_yaml(&self) -> Yaml {
         let mut all = Yaml::map([("platforms", Yaml::list(self.platforms.iter().copied()))]);
+        let access = Some(self.owner_access).filter(|it| *it != OwnerAccess::None);
         let texts = [
             ("adopt", &self.adopt),
             ("engine", &self.engine),
             ("gateway-domain", &self.gateway_domain),
+            ("owner-access", &access.map(|it| it.name().to_owned())),
+            ("owner-key", &self.owner_key.map(owner_access::address)),
         ];
         for (key, value) in texts {
             if let Some(value) = value {
@@ -157,6 +181,7 @@ impl Settings {
                 Yaml::list(self.own_tls.iter().map(u16::to_string)),
             ),
             ("caches", Yaml::list(self.caches.iter().cloned())),
+            ("import", Yaml::list(self.import.iter().cloned())),
             ("unsafe", Yaml::list(self.risks.iter().map(|it| it.name()))),
         ];
         for (key, list) in lists.into_iter().filter(|it| !it.1.items().is_empty()) {
@@ -226,6 +251,22 @@ fn list<T: Ord>(value: &Yaml, example: &str, read: fn(&str) -> Result<T>) -> Res
 fn port(typed: &str) -> Result<u16> {
     let advice = || format!("{typed} is not a port. Write the published ports, such as [5432]");
     typed.parse().with_context(advice)
+}
+
+fn access(typed: &str) -> Result<OwnerAccess> {
+    let mut all = OwnerAccess::ALL.into_iter();
+    let found = all.find(|it| it.name() == synod_input::word(typed));
+    found.with_context(|| unknown(typed, "access", &OwnerAccess::ALL.map(OwnerAccess::name)))
+}
+
+fn address(typed: &str) -> Result<[u8; 20]> {
+    synod_input::checksum(typed)?;
+    let digits = typed.strip_prefix("0x").unwrap_or(typed);
+    // The text is not repeated, because it may be a private key.
+    let found = hex::FromHex::from_hex(digits).ok();
+    found.context(
+        "this is not an address. Write the account's 40 hex digits, and never its private key",
+    )
 }
 
 fn risk(typed: &str) -> Result<Risk> {

@@ -16,6 +16,7 @@ mod failure;
 mod gate;
 mod keyboard;
 pub mod local;
+pub mod logs;
 mod migrate;
 mod notices;
 mod options;

@@ -1,10 +1,18 @@
-//! `synod app`: the contract's owner admits and removes applications, and sets the quotas. `copies` and `requests`
+//! `synod app`: the contract's owner admits and removes applications, and sets the quotas. The other modules
 //! operate the applications of a deployment.
 
+mod access;
 mod copies;
+mod cp;
+mod exec;
+mod logs;
 mod quotas;
 mod requests;
 pub(super) mod signing;
+#[cfg(feature = "tls")]
+pub(crate) mod tunnel;
+
+pub(crate) use exec::CommandFailed;
 
 use super::options::{self, text};
 use super::signer;
@@ -49,6 +57,7 @@ pub(super) fn command() -> Command {
         .arg_required_else_help(true)
         .args([node, api::tls_pin_option(), api::tls_ca_option()].map(|arg| arg.global(true)))
         .subcommands(copies::commands())
+        .subcommands([logs::command(), exec::command(), cp::command()])
         .subcommands(requests::commands())
         .subcommands([
             decision(
@@ -68,6 +77,7 @@ pub(super) fn command() -> Command {
         .after_help(
             signer::help(
                 "synod app status shop\n\
+             synod app logs shop web --follow --keystore owner.json\n\
              synod app restore shop 41 --keystore owner.json\n\
              synod app admit APP_ID --quota 64MiB --contract ADDRESS --keystore owner.json\n\
              synod app quotas --kv-quota 1GiB --contract ADDRESS --keystore owner.json\n\
@@ -89,6 +99,9 @@ pub(super) async fn run(args: &ArgMatches) -> anyhow::Result<()> {
         .context("no command given. See `synod app --help`")?;
     match name {
         "status" | "snapshots" => return copies::run(name, args).await,
+        "logs" => return logs::run(args).await,
+        "exec" => return exec::run(args).await,
+        "cp" => return cp::run(args).await,
         "snapshot" | "restore" | "approve" => return requests::run(name, args).await,
         _ => {}
     }

@@ -24,6 +24,7 @@ mod upgrade;
 
 use crate::args::{switch, value};
 use anyhow::{Context, bail, ensure};
+pub(crate) use app::CommandFailed;
 use clap::{Arg, ArgMatches, Command};
 use options::{address, text};
 use send::Owner;
@@ -34,7 +35,7 @@ use synod_command::owner::{report, wei};
 use synod_command::progress::above;
 use synod_wire::{Address, Token};
 #[cfg(feature = "tls")]
-pub(crate) use {options::key_options, signer::open as open_wallet};
+pub(crate) use {app::tunnel, options::key_options, signer::open as open_wallet};
 
 pub(crate) fn commands() -> [Command; 9] {
     let [leave, recover] = [node::leave_command(), node::recover_command()];

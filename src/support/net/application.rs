@@ -8,7 +8,7 @@ pub mod control;
 mod server;
 
 pub use authority::ca_file;
-pub use server::{Certificate, Probes};
+pub use server::{Certificate, PortKind};
 
 use crate::certificate::{NoApp, Usage, identify};
 use rustls::ClientConfig;
@@ -24,6 +24,8 @@ use tokio_rustls::TlsConnector;
 
 /// The ALPN protocol of a client that only looks for the serving copy. The service never sees such a connection.
 pub const PROBE: &[u8] = b"synod-probe";
+/// The ALPN protocol of an owner's session, on guard's health port.
+pub const SESSION: &[u8] = b"synod-session";
 const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A connection to a verified copy of an application.
@@ -86,9 +88,10 @@ impl Identity {
             Usage::Server,
             UnixTime::now(),
         ) {
-            Ok(_) if stream.get_ref().1.alpn_protocol() != protocol => {
-                "guard does not end TLS on this port".to_owned()
-            }
+            Ok(_) if stream.get_ref().1.alpn_protocol() != protocol => match protocol {
+                Some(SESSION) => "its guard is too old for this command".to_owned(),
+                _ => "guard does not end TLS on this port".to_owned(),
+            },
             Ok(app) if app == self.app => return Ok(stream),
             Ok(app) => format!(
                 "it belongs to another application: expected {}, found {app}",
@@ -106,6 +109,16 @@ impl Identity {
 /// The server's own certificate, the app's CA and the KMS's root.
 pub fn chain(stream: &Stream) -> &[CertificateDer<'static>] {
     stream.get_ref().1.peer_certificates().unwrap_or_default()
+}
+
+/// A value that only the two ends of this connection know (RFC 9266).
+pub fn channel_binding<T>(connection: &rustls::ConnectionCommon<T>) -> io::Result<[u8; 32]> {
+    // Before TLS 1.3, two connections can be made to share their secret.
+    if connection.protocol_version() != Some(rustls::ProtocolVersion::TLSv1_3) {
+        return Err(io::Error::other("a session needs TLS 1.3"));
+    }
+    let exported = connection.export_keying_material([0; 32], b"EXPORTER-Channel-Binding", None);
+    exported.map_err(io::Error::other)
 }
 
 async fn handshake(route: Route<'_>, protocol: Option<&[u8]>) -> io::Result<Stream> {

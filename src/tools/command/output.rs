@@ -59,6 +59,11 @@ pub fn plain(text: &str) -> String {
     escape(text, TEXT_LEN_MAX)
 }
 
+/// As [`plain`], without a limit on the length.
+pub fn plain_whole(text: &str) -> String {
+    escape(text, usize::MAX)
+}
+
 /// Aligns rows in columns. Each cell goes through [`plain`].
 pub fn table<const N: usize>(header: [&str; N], rows: &[[String; N]]) -> String {
     let plain_row = |row: &[String; N]| row.each_ref().map(|cell| plain(cell));

@@ -10,8 +10,12 @@ use std::io::ErrorKind;
 use std::path::Path;
 use std::time::Duration;
 use synod_api::types::{CopyState, CopyStatus};
+use synod_attest::date::utc;
+use synod_chain::Wallet;
+use synod_command::output;
 use synod_net::application::control;
 use synod_net::application::{Error, Identity, Route};
+use synod_session::{Line, Request, Session};
 
 pub(crate) const FILE: &str = "address.json";
 /// How long a copy that was given up gets to answer. Most never do.
@@ -41,6 +45,19 @@ pub struct CopyAddress {
     pub gateway: String,
     /// `None` before its first boot.
     pub instance_id: Option<String>,
+}
+
+/// A line of a copy's log, as text that cannot control a terminal.
+pub fn log_line(
+    Line {
+        time_ms,
+        source,
+        text,
+    }: &Line,
+) -> String {
+    let (time, source) = (utc(time_ms / 1_000), output::plain(source));
+    let text = output::plain_whole(&text.trim_end().replace('\t', "    "));
+    format!("{time}  {source} | {text}")
 }
 
 impl AppAddress {
@@ -123,6 +140,13 @@ impl AppAddress {
             port: control::PORT,
             gateway: &copy.gateway,
         })
+    }
+
+    /// Opens an owner's session with one copy.
+    pub async fn open(&self, copy: &str, request: &Request, wallet: &Wallet) -> Result<Session> {
+        let sign = |digest| synod_chain::operator::sign(wallet, digest);
+        let (identity, route) = (self.identity()?, self.route(copy)?);
+        synod_session::opening::open(&identity, route, request, &sign).await
     }
 
     /// A copy's verified status, and the DER of the app's CA.

@@ -48,11 +48,12 @@ mod simulator;
 mod summary;
 #[cfg(test)]
 mod tests;
+pub mod transfer;
 mod unverified;
 mod variables;
 mod wait;
 
-pub use address::{AppAddress, CopyAddress};
+pub use address::{AppAddress, CopyAddress, log_line};
 pub use file::{Kind, kind};
 pub use options::Options;
 pub use plan::Restarts;

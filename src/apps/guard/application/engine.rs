@@ -62,7 +62,17 @@ impl Job {
     }
 
     pub(super) async fn succeeds(command: Command) -> Result<bool> {
-        Ok(Self::start(command)?.0.wait().await?.success())
+        Ok(Self::start(command)?.wait().await?.success())
+    }
+
+    pub(super) async fn wait(&mut self) -> std::io::Result<ExitStatus> {
+        self.0.wait().await
+    }
+
+    pub(super) fn signal(&self, signal: Signal) -> Result<()> {
+        Ok(self
+            .pid()
+            .map_or(Ok(()), |it| kill_process_group(it, signal))?)
     }
 
     /// Runs a command with this input. If it fails, returns what it has printed as errors.
@@ -94,7 +104,7 @@ impl Job {
 impl Drop for Job {
     fn drop(&mut self) {
         // It may have ended.
-        let _ = self.pid().map(|it| kill_process_group(it, Signal::KILL));
+        drop(self.signal(Signal::KILL));
     }
 }
 
@@ -267,15 +277,14 @@ pub(super) async fn ids(path: &str) -> Result<Vec<String>> {
         .collect())
 }
 
+/// The services' containers, without those of the owner's commands.
 pub(super) async fn containers() -> Result<Vec<Container>> {
     let mut containers = Vec::new();
     for id in ids("/containers/json?all=true").await? {
-        containers.extend(
-            get(&format!("/containers/{id}/json"))
-                .await?
-                .as_ref()
-                .map(Container::read),
-        );
+        let about = get(&format!("/containers/{id}/json")).await?;
+        let about =
+            about.filter(|it| it["Config"]["Labels"]["com.docker.compose.oneoff"] != "True");
+        containers.extend(about.as_ref().map(Container::read));
     }
     Ok(containers)
 }

@@ -86,6 +86,20 @@ impl Folders {
         sync(&self.marks)
     }
 
+    /// Waits until the cluster has every write so far, also those that no service has synced.
+    pub(super) fn commit(&self) -> io::Result<()> {
+        let marks = File::open(&self.marks)?;
+        // The kernel passes on what was written through a shared mapping.
+        rustix::fs::syncfs(&marks)?;
+        // Commits keep the order of changes, so the commit of this one includes all others.
+        marks.set_modified(std::time::SystemTime::now())?;
+        marks.sync_all()
+    }
+
+    pub(super) fn path(&self, name: &str) -> PathBuf {
+        self.volumes.join(name)
+    }
+
     pub(super) fn remove_lock_files(&self, name: &str, files: &[&str]) -> io::Result<()> {
         match files {
             [] => Ok(()),

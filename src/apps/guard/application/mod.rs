@@ -15,8 +15,10 @@ mod preparation;
 mod pulling;
 mod report;
 mod runner;
+mod sessions;
 mod sockets;
 mod starts;
+mod syslog;
 mod watch;
 
 pub use synod_compose::Application;
@@ -88,6 +90,7 @@ pub(crate) async fn prepare(
     signals: &mut Signals,
 ) -> Result<ControlFlow<u8>, Failure> {
     ports::serve(application, &session.status, session.gate.clone())?;
+    syslog::start(application, session.gate.clone()).context("cannot store the services' logs")?;
     let app = session
         .client
         .app()

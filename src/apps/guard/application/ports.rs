@@ -13,7 +13,7 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 use synod_compose::{Application, Port};
-use synod_net::application::{Certificate, Probes};
+use synod_net::application::{Certificate, PortKind};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
@@ -185,7 +185,7 @@ async fn forward(mut client: TcpStream, route: &Route) -> io::Result<()> {
         Some(_) if !(route.permit)() => return Ok(()),
         Some(certificate) => {
             if let Some(stream) = certificate
-                .accept(&mut client, route.public, Probes::Answer)
+                .accept(&mut client, route.public, PortKind::Service)
                 .await?
             {
                 to_service(stream, route).await?;

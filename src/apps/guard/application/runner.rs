@@ -7,6 +7,7 @@ use super::engine::{self, Compose, Engine, Job};
 use super::files;
 use super::folders::Folders;
 use super::report::Report;
+use super::sessions::Sessions;
 use super::sockets::{self, reaches};
 use super::starts::Starts;
 use super::watch::{self, FirstStart, Observation, Postmaster, Postmasters, STARTING, Watch};
@@ -59,13 +60,16 @@ pub(super) async fn run(
     let mut engine = Engine::start(None)?;
     let unfinished = lay_out(application, &folders)?;
     let _parts = files::Parts::mount(application, Path::new(DIR))?;
+    let sessions = Sessions::new(application, compose, &folders);
     let serve = async {
         write_file(application, compose, &unfinished).await?;
-        create(application, compose, &folders, unfinished).await?;
+        create(application, compose, &folders, &sessions, unfinished).await?;
+        sessions.set_ready();
         supervise(application, compose, &folders).await
     };
     let result = tokio::select! {
         ended = engine.during(serve) => ended?.map(|never| match never {}),
+        Err(why) = sessions.serve() => Err(why),
         () = &mut stop => Ok(()),
     };
     Report::starting("stopping the services").publish()?;
@@ -125,14 +129,21 @@ async fn create(
     application: &Application,
     compose: &Compose,
     folders: &Folders,
+    sessions: &Sessions<'_>,
     mut unfinished: BTreeSet<String>,
 ) -> Result<()> {
     // This copies the images' files into the new volumes, and starts nothing.
-    if !compose.run(&["create"]).await? {
+    if let Some(error) = Job::error_of(compose.command(&["create"]), "").await? {
+        tracing::info!("{error}");
         const FAILURE: &str = "Docker Compose cannot create the containers";
         Report::starting(format!("{FAILURE}. Guard's log has its error")).publish()?;
         sleep(FAILURE_PAUSE).await;
         bail!(FAILURE);
+    }
+    for volume in &application.settings.import {
+        if unfinished.remove(volume) {
+            sessions.await_import(volume).await?;
+        }
     }
     let mut alone = Vec::from_iter(application.databases.iter().filter(|it| it.starts_alone));
     alone.retain(|it| unfinished.remove(&it.volume));

@@ -4,7 +4,6 @@
 //! approval of the counter's current value. So the request can wait in a file that the host may replay.
 
 use crate::approval;
-use crate::options::Options;
 use rand_core::{OsRng, RngCore};
 use rustix::process::{Signal, getpid, kill_process};
 use std::fs::{self, File};
@@ -19,6 +18,7 @@ use synod_client::{Address, Hash};
 use synod_mount::Served;
 use synod_net::application::Certificate;
 use synod_net::application::control::{Action, Request};
+use synod_session::opening::Scope;
 use synod_volume::recovery::Source;
 use synod_volume::{Access, Volume};
 
@@ -45,6 +45,14 @@ struct Identity {
     owner: Option<Address>,
 }
 
+/// The options from which a copy learns who it is.
+pub struct Names {
+    /// The guest agent's.
+    pub socket: PathBuf,
+    pub counter: String,
+    pub owner: Option<Address>,
+}
+
 /// Why a request has had no effect.
 pub(super) enum Refusal {
     NotSigned(&'static str),
@@ -55,14 +63,13 @@ impl Control {
     /// Asks the guest agent until it answers. `domain` is the gateway's, if guard knows it.
     pub(super) fn identify(
         self: Arc<Self>,
-        options: &Options,
+        Names {
+            socket,
+            counter,
+            owner,
+        }: Names,
         domain: Option<String>,
     ) -> impl Future<Output = ()> + use<> {
-        let (socket, counter, owner) = (
-            options.socket.clone(),
-            options.counter.clone(),
-            options.owner,
-        );
         let names = Vec::from_iter(
             domain.map(|it| format!("*.{}", it.split(':').next().unwrap_or_default())),
         );
@@ -98,6 +105,20 @@ impl Control {
 
     pub(super) fn owner(&self) -> Option<Address> {
         self.identity.get()?.owner
+    }
+
+    /// What an owner's session on a connection with this binding must be signed for.
+    pub(super) fn scope(&self, channel_binding: [u8; 32]) -> Option<Scope> {
+        let info = &self.identity.get()?.info;
+        Some(Scope {
+            app: Address(info.app_id),
+            copy: Address(info.instance_id?),
+            channel_binding,
+        })
+    }
+
+    pub(super) fn has_mounted(&self) -> bool {
+        self.served.get().is_some()
     }
 
     pub(crate) fn set_served(&self, served: &Arc<Served>) {

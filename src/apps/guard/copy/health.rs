@@ -2,6 +2,7 @@
 //! whatever changes its state has the owner's signature. It also answers TLS, with the application's certificate.
 
 use super::control;
+use super::owner::Sessions;
 use super::status::{Metric, Refusal, Status};
 use anyhow::Context;
 use axum::http::{Method, Request, StatusCode};
@@ -17,7 +18,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use synod_api::types::{CopyState, CopyStatus};
-use synod_net::application::Probes;
+use synod_net::application::{PortKind, SESSION, channel_binding};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
@@ -41,17 +42,18 @@ const ROUTES: &str =
 pub(super) async fn listen(
     address: SocketAddr,
     status: &Arc<Status>,
+    sessions: Sessions,
 ) -> anyhow::Result<SocketAddr> {
     let listener = TcpListener::bind(address).await.with_context(|| {
         format!("cannot listen on {address}. Choose another port with --health")
     })?;
     let address = listener.local_addr()?;
-    tokio::spawn(accept(listener, Arc::clone(status)));
+    tokio::spawn(accept(listener, Arc::clone(status), Arc::new(sessions)));
     Ok(address)
 }
 
 /// A new connection replaces the oldest one, so idle clients cannot keep a health check out.
-async fn accept(listener: TcpListener, status: Arc<Status>) {
+async fn accept(listener: TcpListener, status: Arc<Status>, sessions: Arc<Sessions>) {
     let mut open = VecDeque::<JoinHandle<()>>::new();
     loop {
         let Ok((stream, _)) = listener.accept().await else {
@@ -65,31 +67,31 @@ async fn accept(listener: TcpListener, status: Arc<Status>) {
             oldest.abort();
             drop(oldest.await);
         }
-        let status = Arc::clone(&status);
+        let (status, sessions) = (Arc::clone(&status), Arc::clone(&sessions));
         open.push_back(tokio::spawn(async move {
-            drop(timeout(EXCHANGE_TIMEOUT, greet(stream, &status)).await);
+            drop(timeout(EXCHANGE_TIMEOUT, greet(stream, &status, sessions)).await);
         }));
     }
 }
 
-async fn greet(stream: TcpStream, status: &Status) -> Option<()> {
+async fn greet(stream: TcpStream, status: &Status, sessions: Arc<Sessions>) -> Option<()> {
     let (mut first, port) = ([0], stream.local_addr().ok()?.port());
     stream.peek(&mut first).await.ok()?;
-    match first {
-        [TLS_HELLO] => {
-            exchange(
-                status
-                    .control
-                    .certificate()?
-                    .accept(stream, port, Probes::Ignore)
-                    .await
-                    .ok()??,
-                status,
-            )
-            .await
-        }
-        _ => exchange(stream, status).await,
+    if first != [TLS_HELLO] {
+        return exchange(stream, status).await;
     }
+    stream.set_nodelay(true).ok()?;
+    let certificate = status.control.certificate()?;
+    let stream = certificate
+        .accept(stream, port, PortKind::Health)
+        .await
+        .ok()??;
+    let connection = stream.get_ref().1;
+    if connection.alpn_protocol() != Some(SESSION) {
+        return exchange(stream, status).await;
+    }
+    let binding = channel_binding(connection).ok()?;
+    sessions.accept(stream, binding).await
 }
 
 async fn exchange(stream: impl AsyncRead + AsyncWrite + Unpin, status: &Status) -> Option<()> {
@@ -292,7 +294,10 @@ mod tests {
     #[tokio::test]
     async fn a_blocked_copy_shows_its_reason_and_queues_some_signatures() {
         let status = Arc::new(Status::new().unwrap());
-        let address = listen(([127, 0, 0, 1], 0).into(), &status).await.unwrap();
+        let sessions = Sessions::new(Default::default(), &status, None);
+        let address = listen(([127, 0, 0, 1], 0).into(), &status, sessions)
+            .await
+            .unwrap();
         let signature = |byte: u8| format!("0x{}", hex::encode([byte; SIGNATURE_BYTES]));
         let until_ms = status.now_ms() + 60_000;
         status.set_lease(until_ms, until_ms);

@@ -4,10 +4,12 @@
 mod control;
 mod cover;
 mod health;
+mod owner;
 mod reports;
 pub(crate) mod session;
 pub(crate) mod status;
 
+pub use control::Names;
 pub use health::check as check_health;
 pub(crate) use reports::{own_name, plain_name};
 pub use synod_mount::{CommitOn, detach_stale};
@@ -18,19 +20,26 @@ use super::options::Options;
 use super::processes;
 use super::program::{self, Signals};
 use crate::options::Task;
+use owner::{Policy, Sessions};
 use session::Session;
-use status::Status;
+use status::{Readiness, Status};
 use std::fs::File;
 use std::net::SocketAddr;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use synod_compose::Application;
 
 /// Entries that may be beneath the mount. Guard keeps its own files in the second.
 const IGNORED: [&str; 2] = ["lost+found", ".synod"];
+
+const FAILURE_PAUSE: Duration = Duration::from_secs(15);
+
+/// Whether this process has mounted the volume, or has ended on the owner's request.
+static HAS_STARTED: AtomicBool = AtomicBool::new(false);
 
 pub struct Replication {
     pub import: Option<PathBuf>,
@@ -105,10 +114,13 @@ pub(crate) fn serve(
             .then(|| open_gate(replication, &status))
             .transpose()?;
         if let Some(address) = replication.health {
-            let address = health::listen(address, &status).await?;
-            tracing::info!("health and metrics are on http://{address}");
-            let domain = replication.application().and_then(gateway_domain);
-            tokio::spawn(Arc::clone(&status.control).identify(options, domain));
+            let names = Names {
+                socket: options.socket.clone(),
+                counter: options.counter.clone(),
+                owner: options.owner,
+            };
+            let application = replication.application();
+            open_health(address, names, application, &status, gate.clone()).await?;
         }
         let session = tokio::select! {
             session = Session::connect(options, Arc::clone(&status), disk, gate) => Arc::new(session?),
@@ -120,6 +132,8 @@ pub(crate) fn serve(
             false => work.await,
         }
     }))?;
+    let has_started = status.control.has_mounted() || status.control.is_restarting();
+    HAS_STARTED.store(has_started, Ordering::SeqCst);
     if imports_in_place && let Err(why) = cover::place(dir) {
         tracing::warn!("{why}");
     }
@@ -127,6 +141,39 @@ pub(crate) fn serve(
         true => Err(restart(replication)),
         false => result,
     }
+}
+
+async fn open_health(
+    address: SocketAddr,
+    names: Names,
+    application: Option<&Application>,
+    status: &Arc<Status>,
+    gate: Option<Arc<Gate>>,
+) -> anyhow::Result<()> {
+    let policy = application.map(Policy::of).unwrap_or_default();
+    let address = health::listen(address, status, Sessions::new(policy, status, gate)).await?;
+    tracing::info!("health and metrics are on http://{address}");
+    let domain = application.and_then(gateway_domain);
+    tokio::spawn(Arc::clone(&status.control).identify(names, domain));
+    Ok(())
+}
+
+/// Serves the health port for a while, after an application's guard has failed to start. Docker would otherwise restart
+/// it too quickly for the owner to read its log. `compose` is the application's file.
+pub fn show_failure(address: SocketAddr, names: Names, compose: &str) -> anyhow::Result<()> {
+    if HAS_STARTED.load(Ordering::SeqCst) {
+        return Ok(());
+    }
+    let (status, application) = (Arc::new(Status::new()?), Application::parse(compose).ok());
+    status.set_readiness(Readiness::Starting(
+        synod_session::GUARD_HAS_FAILED.to_owned(),
+    ));
+    program::serve(async {
+        let mut signals = Signals::listen()?;
+        open_health(address, names, application.as_ref(), &status, None).await?;
+        drop(tokio::time::timeout(FAILURE_PAUSE, signals.stop()).await);
+        Ok(())
+    })?
 }
 
 fn open_gate(replication: &Replication, status: &Arc<Status>) -> anyhow::Result<Arc<Gate>> {

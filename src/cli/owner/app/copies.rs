@@ -5,6 +5,7 @@ use crate::args::json_flag;
 use crate::deployment::{self, APPLICATION};
 use anyhow::{Context, Result, ensure};
 use clap::{Arg, ArgMatches, Command};
+use futures_util::stream::{FuturesUnordered, StreamExt};
 use serde_json::json;
 use sha2::{Digest, Sha256};
 use synod_api::types::{CopyState, CopyStatus};
@@ -49,13 +50,26 @@ pub(super) struct Copies<'a>(pub Vec<(&'a str, CopyStatus)>);
 
 impl<'a> Copies<'a> {
     pub(super) async fn ask(address: &'a AppAddress) -> Result<Self> {
+        Self::ask_until(address, |_| false).await
+    }
+
+    /// Does not wait for the other copies once one serves, because a dead one answers only with a timeout.
+    pub(super) async fn ask_for_holder(address: &'a AppAddress) -> Result<Self> {
+        Self::ask_until(address, CopyStatus::takes_clients).await
+    }
+
+    async fn ask_until(address: &'a AppAddress, suffices: fn(&CopyStatus) -> bool) -> Result<Self> {
+        let ask = async |name: &'a String| (name.as_str(), address.status(name).await);
+        let mut answers = FuturesUnordered::from_iter(address.copies.keys().map(ask));
         let (mut all, mut failure) = (Vec::new(), None);
-        for (name, status) in address.statuses().await {
+        while let Some((name, status)) = answers.next().await {
             match status {
-                Ok(status) => all.push((name, status)),
+                Ok((status, _)) if suffices(&status) => return Ok(Self(vec![(name, status)])),
+                Ok((status, _)) => all.push((name, status)),
                 Err(why) => failure = Some(why.context(format!("no copy answers. {name}"))),
             }
         }
+        all.sort_by_key(|it| it.0);
         match failure.filter(|_| all.is_empty()) {
             Some(why) => Err(why),
             None => Ok(Self(all)),

@@ -1,6 +1,6 @@
 //! Guard's side of a TLS connection.
 
-use super::PROBE;
+use super::{PROBE, SESSION};
 use rustls::ServerConfig;
 use rustls::pki_types::PrivatePkcs8KeyDer;
 use rustls::server::{Acceptor, NoServerSessionStorage};
@@ -12,16 +12,24 @@ use tokio_rustls::LazyConfigAcceptor;
 use tokio_rustls::server::TlsStream;
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// The ALPN protocols that guard confirms. libpq insists on its own. A service may not speak HTTP/2.
-const PROTOCOLS: [&[u8]; 3] = [PROBE, b"postgresql", b"http/1.1"];
 
-/// Only a port that is closed on a standby may answer a probe.
+/// What is behind a port on which guard ends TLS.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Probes {
-    /// The port confirms the probe protocol.
-    Answer,
-    /// The port does not know that protocol.
-    Ignore,
+pub enum PortKind {
+    /// A service. The port is closed on a standby, so it may answer a probe.
+    Service,
+    /// Guard's own server.
+    Health,
+}
+
+impl PortKind {
+    /// The ALPN protocols that guard confirms. libpq insists on its own. A service may not speak HTTP/2.
+    fn protocols(self) -> &'static [&'static [u8]] {
+        match self {
+            Self::Service => &[PROBE, b"postgresql", b"http/1.1"],
+            Self::Health => &[SESSION, b"http/1.1"],
+        }
+    }
 }
 
 /// The application's certificate with its key.
@@ -46,7 +54,7 @@ impl Certificate {
         &self,
         socket: S,
         port: u16,
-        probes: Probes,
+        kind: PortKind,
     ) -> io::Result<Option<TlsStream<S>>> {
         let handshake = async {
             let start = LazyConfigAcceptor::new(Acceptor::default(), socket).await?;
@@ -60,7 +68,7 @@ impl Certificate {
                 .alpn()
                 .into_iter()
                 .flatten()
-                .find(|it| PROTOCOLS.contains(it) && (*it != PROBE || probes == Probes::Answer));
+                .find(|it| kind.protocols().contains(it));
             config.alpn_protocols.extend(offered.map(<[u8]>::to_vec));
             start.into_stream(Arc::new(config)).await
         };

@@ -7,7 +7,7 @@ use super::{authentication, containers, isolation, outer, variables};
 use anyhow::{Result, ensure};
 use std::collections::BTreeSet;
 use synod_attest::variables::HASHES_OPTION;
-use synod_compose::settings::Storage;
+use synod_compose::settings::{Settings, Storage};
 use synod_compose::syntax::{self, Mount, Source};
 use synod_compose::variables::GATEWAY_DOMAIN;
 use synod_compose::{Application, Database, Risk, Yaml, files, paths};
@@ -175,6 +175,16 @@ fn summarise_files(application: &Application, review: &mut Review) {
     }
 }
 
+fn summarise_owner(settings: &Settings, review: &mut Review) {
+    review.say("owner", settings.owner_access.describe(settings.owner_key));
+    for name in &settings.import {
+        review.say(
+            "imports",
+            format!("the owner's first files for the volume {name}"),
+        );
+    }
+}
+
 fn summarise(application: &Application, review: &mut Review) {
     summarise_services(application, review);
     for volume in &application.volumes {
@@ -237,6 +247,7 @@ fn summarise(application: &Application, review: &mut Review) {
             ),
         );
     }
+    summarise_owner(&application.settings, review);
     review.say(
         "platforms",
         Vec::from_iter(application.settings.platforms.iter().copied()).join(", "),
