@@ -13,6 +13,7 @@ use synod_chain::Wallet;
 use synod_command::output::{self, plain};
 use synod_command::owner::confirmed;
 use synod_command::parse::typed_hex;
+use synod_command::progress::Progress;
 use synod_command::say;
 use synod_deploy::AppAddress;
 use synod_net::application::Error;
@@ -42,7 +43,7 @@ pub(super) fn commands() -> [Command; 3] {
     )
     .args([choice, options::yes_flag()]);
     [
-        named("snapshot", "Take a volume snapshot (application owner)"),
+        named("snapshot", "Take a volume snapshot (application owner)").arg(options::yes_flag()),
         restore,
         approve,
     ]
@@ -186,8 +187,18 @@ impl<'a> Owner<'a> {
                 .get_one::<Duration>("timeout")
                 .context("--timeout")?,
         );
+        let progress = Progress::start();
         loop {
-            if let Some(copies) = Copies::ask(self.address).await.ok().filter(&is_done) {
+            let copies = Copies::ask(self.address).await.ok();
+            let states = copies.iter().flat_map(|it| &it.0).map(|(name, status)| {
+                let reason = copies::reasons(status).next().map(|it| format!(" ({it})"));
+                format!("{name}: {}{}", status.state, reason.unwrap_or_default())
+            });
+            progress.say(&format!(
+                "waiting until {what}. {}",
+                Vec::from_iter(states).join(", ")
+            ));
+            if let Some(copies) = copies.filter(&is_done) {
                 return Ok(copies);
             }
             ensure!(
