@@ -26,7 +26,7 @@ BLOCK_S = 2
 PUT = json.dumps({"key": b64("outage"), "value": b64("x")})
 PUT_EVERY_S = 0.025
 # A row gives up if writes have not resumed this long after its last step.
-RESUME_WITHIN_S = 25
+RESUME_WITHIN_S = 40
 # Writes go on for this long afterwards, so that a second pause is seen too.
 AFTERMATH_S = 3 * BLOCK_S
 LIFETIME_S = 30

@@ -26,7 +26,7 @@ SERVICES = """services:
   job:
     image: python:3.13-slim
     entrypoint: [sh, -c, "echo job has crashed >&2; exit 3"]
-    volumes: ["data:/work"]
+    volumes: ["data:/shared"]
 volumes:
   data:
 """
@@ -81,7 +81,7 @@ def commands(it):
     data = os.urandom(3_000_000)
     done = piped(it, "web", "--", "sh", "-c", "cat; echo oops >&2; exit 7", data=data)
     assert (done.returncode, done.stdout == data, done.stderr) == (7, True, b"oops\n")
-    done = piped(it, "job", "--", "sh", "-c", "cat >/work/by-job; echo private; exit 4", data=b"written")
+    done = piped(it, "job", "--", "sh", "-c", "cat >/shared/by-job; echo private; exit 4", data=b"written")
     assert (done.returncode, done.stdout, done.stderr) == (4, b"private\n", b""), done
     assert "private" not in app(it, "logs")
     assert app(it, "exec", "web", "--user=nobody", "--", "id", "-un") == "nobody"
@@ -106,11 +106,11 @@ def commands(it):
 def files(it):
     it.write({"photos/a b.txt": "a", "photos/inner/c.txt": "c"})
     assert not app(it, "cp", "photos", "web:/data")
-    assert not app(it, "cp", "photos/inner/c.txt", "job:/work/while-down.txt")
+    assert not app(it, "cp", "photos/inner/c.txt", "job:/shared/while-down.txt")
     assert "no protected volume" in app(it, "cp", "photos/inner/c.txt", "web:/tmp/")
     # A service's link leads to its own root, and not to guard's.
     app(it, "exec", "web", "--", "ln", "-s", "/run/synod", "/data/link")
-    for service, path in (("web", "/data"), ("job", "/work")):
+    for service, path in (("web", "/data"), ("job", "/shared")):
         app(it, "cp", f"{service}:{path}/link/application.yaml", "stolen", code=1)
         app(it, "cp", f"{service}:{path}/photos", service)
         assert (it.folder / service / "inner/c.txt").read_text() == "c"

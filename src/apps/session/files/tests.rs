@@ -1,3 +1,5 @@
+//! Copies between two ends of a session, also interrupted and hostile ones.
+
 use super::*;
 use crate::{Session, on_thread};
 use std::fs::{create_dir, create_dir_all, read, read_dir, read_link, write};

@@ -1,3 +1,5 @@
+//! Which requests a copy admits, for each access, key and scope.
+
 use super::*;
 use synod_chain::Wallet;
 use synod_session::{Command, Location};
