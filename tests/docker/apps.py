@@ -52,7 +52,7 @@ def both(folder: Path) -> None:
         # No init script runs here, so Docker Compose itself must see the change.
         policy = folder / "strict.toml"
         published = (stage.cluster.data / "policy.toml").read_text()
-        policy.write_text(published.replace("min_evaluation_number = ", "min_evaluation_number = 9999"))
+        policy.write_text(f"min_evaluation_number = 9999\n{published}")
         signer(f"--policy={policy}").up()
         eventually("the sidecar applies a changed policy", lambda: request(2379, "/counters/signer")[0] == 502)
         for project in projects:
