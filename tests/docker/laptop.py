@@ -60,6 +60,8 @@ def cluster(_: Path) -> None:
 
 def memory(_: Path) -> None:
     """One node, whose default quota is larger than its container."""
+    if machine.shell("docker info --format '{{.MemoryLimit}}'") != "true":
+        return print("SKIPPED docker memory: this engine has no cgroup controller for memory", flush=True)
     project = _project()
     simulator = {"command": "up --no-nodes --nodes 1 --dev-chain 8546 --data-dir /world"}
     project.override({"simulator": simulator, "node1": {"mem_limit": f"{MEMORY_LIMIT_MIB}m"}})
