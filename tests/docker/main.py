@@ -31,9 +31,11 @@ CHECKS = {
     "access-full": "access.full",
     "large-copy": "access.large_copy",
 }
-# These restart the engine, or change the firewall and files of the system.
+# These restart the engine, change the firewall and files of the system, or need the packages of a stand-in image.
 INVASIVE = {
     "shop": "whole.shop",
+    "web-application": "daily.web_application",
+    "unattended": "daily.unattended",
     "adoption": "whole.adoption",
     "held": "whole.held",
     "examples": "apps.both",

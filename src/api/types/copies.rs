@@ -80,6 +80,16 @@ pub struct CopyStatus {
     pub challenge: String,
     /// Oldest first. Only a mounted copy knows them.
     pub snapshots: Vec<VolumeSnapshot>,
+    pub services: ServiceOutcomes,
+}
+
+/// How the services of a whole application have come up on this copy, by their names.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ServiceOutcomes {
+    /// They have exited with an error, or keep failing.
+    pub failed: Vec<String>,
+    /// The jobs that have not ended, and the services that have only just started or recovered.
+    pub undecided: Vec<String>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

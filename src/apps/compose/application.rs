@@ -75,6 +75,7 @@ impl Application {
         check_files(&file, &settings, &names)?;
         let known = Vec::from_iter(names.iter().map(String::as_str));
         require_known("presets", settings.presets.keys(), "service", &services)?;
+        require_known("jobs", settings.jobs.iter(), "service", &services)?;
         require_known("caches", settings.caches.iter(), "service", &services)?;
         require_known("volumes", settings.volumes.keys(), "mounted volume", &known)?;
         for (key, names) in [

@@ -9,13 +9,15 @@ use anyhow::{Context, Result, bail, ensure};
 use std::collections::{BTreeMap, BTreeSet};
 
 pub const KEY: &str = "x-synod";
-const KEYS: [&str; 14] = [
+const KEYS: [&str; 16] = [
     "adopt",
     "caches",
     "engine",
     "files",
     "gateway-domain",
     "import",
+    "jobs",
+    "migrations",
     "own-tls",
     "owner-access",
     "owner-key",
@@ -25,6 +27,7 @@ const KEYS: [&str; 14] = [
     "unsafe",
     "volumes",
 ];
+const BACKWARD_COMPATIBLE: &str = "backward-compatible";
 /// Each platform's name here, and in dstack's `requirements`.
 const PLATFORMS: [(&str, &str); 3] = [
     ("tdx", "dstack-tdx"),
@@ -67,6 +70,10 @@ pub struct Settings {
     pub gateway_domain: Option<String>,
     /// The volumes whose first files come from the owner.
     pub import: BTreeSet<String>,
+    /// The services that must end successfully after an upgrade, although no other waits for them.
+    pub jobs: BTreeSet<String>,
+    /// Whether the previous version can run on whatever this one leaves in the volumes.
+    pub is_backward_compatible: bool,
     /// The published ports of databases that end TLS themselves.
     pub own_tls: BTreeSet<u16>,
     pub owner_access: OwnerAccess,
@@ -124,6 +131,12 @@ impl Settings {
             }
             "gateway-domain" => self.gateway_domain = Some(domain(text(value)?)?),
             "import" => self.import = list(value, "[uploads]", |it| Ok(it.to_owned()))?,
+            "jobs" => self.jobs = list(value, "[migrate]", |it| Ok(it.to_owned()))?,
+            "migrations" => {
+                let is_known = synod_input::key(text(value)?) == BACKWARD_COMPATIBLE;
+                ensure!(is_known, "write {BACKWARD_COMPATIBLE}, or remove the key");
+                self.is_backward_compatible = true;
+            }
             "owner-access" => self.owner_access = access(text(value)?)?,
             "owner-key" => self.owner_key = Some(address(text(value)?)?),
             "own-tls" => self.own_tls = list(value, "[5432]", port)?,
@@ -159,6 +172,12 @@ impl Settings {
             ("adopt", &self.adopt),
             ("engine", &self.engine),
             ("gateway-domain", &self.gateway_domain),
+            (
+                "migrations",
+                &self
+                    .is_backward_compatible
+                    .then(|| BACKWARD_COMPATIBLE.to_owned()),
+            ),
             ("owner-access", &access.map(|it| it.name().to_owned())),
             ("owner-key", &self.owner_key.map(owner_access::address)),
         ];
@@ -182,6 +201,7 @@ impl Settings {
             ),
             ("caches", Yaml::list(self.caches.iter().cloned())),
             ("import", Yaml::list(self.import.iter().cloned())),
+            ("jobs", Yaml::list(self.jobs.iter().cloned())),
             ("unsafe", Yaml::list(self.risks.iter().map(|it| it.name()))),
         ];
         for (key, list) in lists.into_iter().filter(|it| !it.1.items().is_empty()) {

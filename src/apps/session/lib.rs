@@ -21,5 +21,7 @@ pub const GUARD_HAS_FAILED: &str =
 
 /// The reason that a copy shows while it waits for [`Request::Import`].
 pub fn awaiting_import(volume: &str) -> String {
-    format!("waiting for the files of the volume {volume}, which `synod deploy` sends")
+    format!(
+        "waiting for the files of the volume {volume}, which `synod deploy` or `synod app import` sends"
+    )
 }

@@ -57,7 +57,12 @@ pub(super) fn command() -> Command {
         .arg_required_else_help(true)
         .args([node, api::tls_pin_option(), api::tls_ca_option()].map(|arg| arg.global(true)))
         .subcommands(copies::commands())
-        .subcommands([logs::command(), exec::command(), cp::command()])
+        .subcommands([
+            logs::command(),
+            exec::command(),
+            cp::command(),
+            cp::import_command(),
+        ])
         .subcommands(requests::commands())
         .subcommands([
             decision(
@@ -102,6 +107,7 @@ pub(super) async fn run(args: &ArgMatches) -> anyhow::Result<()> {
         "logs" => return logs::run(args).await,
         "exec" => return exec::run(args).await,
         "cp" => return cp::run(args).await,
+        "import" => return cp::import(args).await,
         "snapshot" | "restore" | "approve" => return requests::run(name, args).await,
         _ => {}
     }

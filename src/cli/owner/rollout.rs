@@ -29,6 +29,8 @@ pub(super) fn command() -> Command {
             flag("restore", "BACKUP", "Rebuild a cluster whose disks are all lost, from the latest scheduled backup or from this file or URL")
                 .num_args(0..=1).default_missing_value("").conflicts_with_all(["init", "stop"]),
             options::discard_flag().requires("restore"),
+            flag("revert", "APP", "After a failed upgrade, return this application to the version that last served")
+                .conflicts_with_all(["init", "stop", "restore"]),
             flag("absent", "CVM", "Confirm that these CVMs are lost: names with commas, or `all` for each that is gone from its host").action(ArgAction::Append),
             flag("readopt", "NODE", "Adopt this node's CVM again after it left or was deactivated").action(ArgAction::Append).value_parser(synod_input::integer),
             rotate::earlier_root_flag(),
@@ -82,6 +84,9 @@ pub(super) async fn run(args: &ArgMatches, parse_guard: ParseGuard) -> Result<()
             false => Restarts::OneAtATime,
         },
         restore,
+        revert: args
+            .get_one::<String>("revert")
+            .map(|it| synod_input::key(it)),
         discards_newer_writes: args.get_flag(options::DISCARD_NEWER),
         absent: all::<String>(args, "absent")
             .iter()

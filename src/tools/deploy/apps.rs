@@ -8,6 +8,8 @@ mod admission;
 mod apply;
 mod copies;
 mod env_file;
+mod failure;
+mod import;
 mod observe;
 mod plan;
 mod release;
@@ -16,6 +18,7 @@ mod state;
 mod summary;
 #[cfg(test)]
 mod tests;
+mod upgrade;
 
 pub(crate) use site::Site;
 
@@ -26,11 +29,13 @@ use crate::journal::{self, Cvm, Journal};
 use crate::keys::{open_deployer, open_owner};
 use crate::payer::{self, Account, Payer, Unsigned};
 use crate::provider::Provider;
+use crate::summary::Cost;
 use crate::wait::Paused;
 use crate::{Published, following};
 use anyhow::{Context, Result, ensure};
 use plan::Step;
-use state::Application;
+use state::{Application, Version};
+use std::sync::Arc;
 use synod_chain::Wallet;
 use synod_chain::pinned::Pinned;
 use synod_command::output::{told, warn};
@@ -45,6 +50,11 @@ const CLIENT_FILES: [&str; 5] = [
     following::POLICY,
     "rpc-ca.pem",
 ];
+
+/// Marks a failed upgrade that is to be taken back.
+#[derive(Debug, thiserror::Error)]
+#[error("the old version serves again, but the compose file still has the new one")]
+struct Revert;
 
 impl Site<'_> {
     /// Copies the files of somebody else's cluster into this deployment's folder, so that all commands take that.
@@ -84,7 +94,8 @@ impl Site<'_> {
             let check = async {
                 let (spec, folder) = (app.spec(self.spec), self.folder.of_application(&app.name)?);
                 let cluster = release::imaginary_cluster(self, &folder)?;
-                let mut application = Application::open(self, app, &spec, &folder, &cluster)?;
+                let mut application =
+                    Application::open(self, app, &spec, &folder, &cluster, Version::OfFile)?;
                 application.check_hosts(spec.nodes.keys().copied())?;
                 application.rewrite()?;
                 application.test_bucket().await
@@ -95,7 +106,7 @@ impl Site<'_> {
     }
 
     /// `wallet` is the key that this run has opened, if any.
-    pub(crate) async fn converge(&self, mut wallet: Option<Wallet>) -> Result<()> {
+    pub(crate) async fn converge(&self, mut wallet: Option<Arc<Wallet>>) -> Result<()> {
         if self.folder.read(CLIENT_FILES[0])?.is_none() {
             return self
                 .spec
@@ -105,12 +116,17 @@ impl Site<'_> {
         }
         let cluster = Published::open(&self.folder.path)?;
         let apps = match self.options.restore {
-            Some(_) => self.after_restore(&cluster, wallet.as_ref()).await?,
+            Some(_) => self.after_restore(&cluster, wallet.as_deref()).await?,
             None => Vec::from_iter(&self.spec.applications),
         };
+        if let Some(name) = &self.options.revert {
+            let app = apps.iter().find(|it| it.name == *name);
+            let app = app.with_context(|| format!("--revert: the file has no [app.{name}]"))?;
+            return Box::pin(self.deploy(app, &cluster, &mut wallet, Version::LastServed)).await;
+        }
         let mut failures = Vec::new();
         for app in apps {
-            let Err(why) = Box::pin(self.converge_one(app, &cluster, &mut wallet)).await else {
+            let Err(why) = self.converge_one(app, &cluster, &mut wallet).await else {
                 continue;
             };
             // Without a key, the next application's transactions would take the same nonces.
@@ -144,22 +160,37 @@ impl Site<'_> {
         finish(failures)
     }
 
+    /// Deploys the file's version, and goes back if that fails and the owner agrees.
     async fn converge_one(
         &self,
         app: &App,
         cluster: &Published,
-        wallet: &mut Option<Wallet>,
+        wallet: &mut Option<Arc<Wallet>>,
+    ) -> Result<()> {
+        ensure!(
+            cluster.flag("rpc-hosts").is_some(),
+            "the cluster's clients are pinned, so each upgrade of it would stop the application. Its file needs clients = \"follow\""
+        );
+        let result = Box::pin(self.deploy(app, cluster, wallet, Version::OfFile)).await;
+        if result.as_ref().is_err_and(|why| why.is::<Revert>()) {
+            Box::pin(self.deploy(app, cluster, wallet, Version::LastServed)).await?;
+        }
+        result
+    }
+
+    async fn deploy(
+        &self,
+        app: &App,
+        cluster: &Published,
+        wallet: &mut Option<Arc<Wallet>>,
+        version: Version,
     ) -> Result<()> {
         let (spec, folder, options) = (
             app.spec(self.spec),
             self.folder.of_application(&app.name)?,
             self.options,
         );
-        ensure!(
-            cluster.flag("rpc-hosts").is_some(),
-            "the cluster's clients are pinned, so each upgrade of it would stop the application. Its file needs clients = \"follow\""
-        );
-        let mut application = Application::open(self, app, &spec, &folder, cluster)?;
+        let mut application = Application::open(self, app, &spec, &folder, cluster, version)?;
         application.journal.share_signed_nonce(self.folder);
         payer::await_interrupted(self.ground, &application.journal, self.owner).await?;
         let at = Pinned::newest(self.ground).await?;
@@ -169,7 +200,10 @@ impl Site<'_> {
             "a Safe cannot sign guard's approvals. Set `approver` to an account with a key"
         );
         let facts = application.observe(&at).await?;
-        let steps = plan::plan(&facts);
+        let steps = match version {
+            Version::OfFile => plan::plan(&facts),
+            Version::LastServed => plan::plan_revert(&facts),
+        };
         let stops_copy = |it: &Step| matches!(it, Step::Update(_) | Step::Delete(_));
         ensure!(
             options.restore.is_none() || !steps.iter().any(stops_copy),
@@ -177,8 +211,8 @@ impl Site<'_> {
             app.name
         );
         if steps.is_empty() {
-            summary::show_state(&application).await?;
-            return Ok(());
+            application.draft.save_as_served(&folder)?;
+            return summary::show_state(&application).await;
         }
         application.check_plan(&facts).await?;
         admission::check(&application, facts.admission.as_ref())?;
@@ -188,12 +222,39 @@ impl Site<'_> {
             return Ok(());
         }
         application.test_bucket().await?;
+        let mut payer = self
+            .payer(&application, &at, (&steps, &cost), wallet.take())
+            .await?;
+        application.wallet = payer.signer.as_ref().map(|it| Arc::clone(&it.wallet));
+        let applied = application.apply(&mut payer, &steps).await;
+        *wallet = payer.signer.map(|it| it.wallet);
+        match applied {
+            Ok(()) => summary::show_state(&application).await,
+            Err(why) if why.is::<Paused>() => Err(why),
+            Err(why) => match application.explain_failure(&why).await {
+                Ok(true) => Err(why.context(Revert)),
+                Ok(false) | Err(_) => Err(why),
+            },
+        }
+    }
+
+    /// Opens the key that the steps need, and asks for the owner's consent.
+    async fn payer<'a>(
+        &'a self,
+        application: &Application<'a>,
+        at: &Pinned<'_>,
+        (steps, cost): (&[Step], &Cost),
+        wallet: Option<Arc<Wallet>>,
+    ) -> Result<Payer<'a>> {
+        let (options, spec, account) = (
+            self.options,
+            application.spec,
+            Account::read(at, self.owner).await?,
+        );
         let signs = cost.total_wei() > 0 || steps.contains(&Step::Admit) && spec.cluster.is_none();
         let signer = match account.is_safe {
-            true => open_deployer(options, &spec, &application.journal, &at, &cost).await?,
-            false if signs || wallet.is_some() => {
-                open_owner(options, &spec, account, wallet.take())?
-            }
+            true => open_deployer(options, spec, &application.journal, at, cost).await?,
+            false if signs || wallet.is_some() => open_owner(options, spec, account, wallet)?,
             false => None,
         };
         ensure!(
@@ -201,22 +262,19 @@ impl Site<'_> {
             "the contract owner's balance does not cover the plan. Fund {} first",
             self.owner
         );
+        let has_agreed = application.version == Version::LastServed && options.revert.is_none();
         confirmed(
             "Continue?",
-            options.never_asks || steps == [Step::AwaitService],
+            options.never_asks || has_agreed || steps == [Step::AwaitService],
         )?;
-        let mut payer = Payer {
+        Ok(Payer {
             ground: self.ground,
             owner: account,
             signer,
             budget_wei: cost.total_wei(),
             never_asks: options.never_asks,
-            unsigned: Unsigned::open(&folder, spec.chain_id, self.owner)?,
-        };
-        let applied = application.apply(&mut payer, &steps).await;
-        *wallet = payer.signer.map(|it| it.wallet);
-        applied?;
-        summary::show_state(&application).await
+            unsigned: Unsigned::open(application.folder, spec.chain_id, self.owner)?,
+        })
     }
 
     /// Returns the applications that have lost every CVM, and so get new ones in this run. The others are left alone,

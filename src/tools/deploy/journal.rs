@@ -165,6 +165,20 @@ pub(super) struct Application {
     pub has_ever_served: bool,
     /// Whether its CVMs were stopped because it had left the file.
     pub is_removed: bool,
+    /// Set from the start of an upgrade until a version serves.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub upgrade: Option<Upgrade>,
+}
+
+/// How an application was before its upgrade.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub(super) struct Upgrade {
+    /// The number and the Unix time of the last volume snapshot that the new version has not touched.
+    pub snapshot: Option<(u64, u64)>,
+    /// The services that had failed already, and so do not count against the new version.
+    pub failed: Vec<String>,
+    /// Whether the new version may have run on the data.
+    pub has_run: bool,
 }
 
 #[derive(Clone, Serialize, Deserialize)]

@@ -6,20 +6,21 @@ use super::options::Options;
 use super::payer::{Account, Signer};
 use super::summary::Cost;
 use anyhow::{Context, Result, ensure};
+use std::sync::Arc;
 use synod_chain::pinned::Pinned;
 use synod_chain::{Wallet, in_ether};
 use synod_command::signer;
 
-pub(super) fn open_wallet(options: &Options<'_>, spec: &Spec) -> Result<Wallet> {
+pub(super) fn open_wallet(options: &Options<'_>, spec: &Spec) -> Result<Arc<Wallet>> {
     ensure!(
         !options.unsigned,
         "--unsigned needs the address of the cold wallet. Set `owner` in the file"
     );
     #[cfg(feature = "demo")]
     if spec.provider == super::file::Kind::Simulator && options.key.keystore.is_none() {
-        return Ok(Wallet::from_secret(&synod_devchain::DEV_KEYS[0])?);
+        return Ok(Wallet::from_secret(&synod_devchain::DEV_KEYS[0])?.into());
     }
-    signer::open(options.key, spec.chain_id)
+    signer::open(options.key, spec.chain_id).map(Arc::new)
 }
 
 /// `None` for a cold wallet. `opened` is the wallet if the file names no owner.
@@ -27,7 +28,7 @@ pub(super) fn open_owner(
     options: &Options<'_>,
     spec: &Spec,
     owner: Account,
-    opened: Option<Wallet>,
+    opened: Option<Arc<Wallet>>,
 ) -> Result<Option<Signer>> {
     if options.unsigned {
         return Ok(None);

@@ -75,6 +75,7 @@ use plan::{Facts, Root, Step};
 use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use summary::Cost;
 use synod_chain::Wallet;
 use synod_chain::operator::Ground;
@@ -213,7 +214,7 @@ async fn converge_all(
     site: &apps::Site<'_>,
     journal: Journal,
     api_token: String,
-    wallet: Option<Wallet>,
+    wallet: Option<Arc<Wallet>>,
     upkeep: &Upkeep,
 ) -> Result<()> {
     let (spec, folder) = (site.spec, site.folder);
@@ -247,9 +248,9 @@ async fn converge<'a>(
     options: &Options<'_>,
     mut cluster: Cluster<'a>,
     ground: &'a Ground,
-    wallet: Option<Wallet>,
+    wallet: Option<Arc<Wallet>>,
     upkeep: &Upkeep,
-) -> Result<Option<Wallet>> {
+) -> Result<Option<Arc<Wallet>>> {
     let (spec, folder, owner) = (cluster.spec, cluster.folder, cluster.owner);
     cluster.journal.share_signed_nonce(folder);
     payer::await_interrupted(ground, &cluster.journal, owner).await?;

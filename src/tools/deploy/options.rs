@@ -19,6 +19,8 @@ pub struct Options<'a> {
     pub restore: Option<&'a str>,
     /// Restore it although a newer backup exists or may be hidden.
     pub discards_newer_writes: bool,
+    /// The application that goes back to the version which last served.
+    pub revert: Option<String>,
     /// The names of CVMs that the user confirms are lost, or `all`.
     pub absent: Vec<String>,
     /// Nodes whose CVM is adopted again after it left or was deactivated.

@@ -12,6 +12,7 @@ use super::journal::{Folder, Journal};
 use super::wait::until;
 use anyhow::{Result, anyhow, ensure};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 use synod_chain::governance::Action;
 use synod_chain::operator::{DeployParams, Ground};
@@ -36,7 +37,7 @@ pub(super) enum Transaction<'a> {
 
 /// The key that this run signs with. It is the owner's, unless it deploys the contracts for a Safe.
 pub(super) struct Signer {
-    pub wallet: Wallet,
+    pub wallet: Arc<Wallet>,
     /// After the transactions that this run has sent.
     pub nonce: u64,
 }
@@ -58,7 +59,7 @@ impl<'a> Payer<'a> {
         self.signer
             .as_ref()
             .filter(|_| !self.owner.is_safe)
-            .map(|it| &it.wallet)
+            .map(|it| &*it.wallet)
     }
 
     /// A block that has every transaction of this run, and no later one of the owner.

@@ -10,6 +10,7 @@ mod container;
 mod engine;
 mod files;
 mod folders;
+mod outcomes;
 mod ports;
 mod preparation;
 mod pulling;

@@ -45,7 +45,7 @@ pub(crate) fn serve(
         loop {
             ports.certificate = status.control.certificate();
             let report = reports.next(gate.as_deref());
-            status.set_failing_services(report.conditions.clone());
+            status.set_services(report.conditions.clone(), report.services.clone());
             status.set_readiness(ports.apply(report).await);
             sleep(POLL).await;
         }
@@ -256,6 +256,7 @@ mod tests {
                     readiness: Readiness::Up,
                     ports,
                     conditions: Vec::new(),
+                    services: Default::default(),
                 })
                 .await;
             tokio::task::yield_now().await;

@@ -4,6 +4,7 @@ use crate::copy::status::Readiness;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::{fs, io};
+use synod_api::types::ServiceOutcomes;
 
 const FILE: &str = "/run/synod/report.json";
 const DRAFT: &str = "/run/synod/report.new";
@@ -15,6 +16,7 @@ pub(crate) struct Report {
     pub ports: BTreeSet<u16>,
     /// What is wrong with services, apart from the reason of the readiness.
     pub conditions: Vec<String>,
+    pub services: ServiceOutcomes,
 }
 
 impl Report {
@@ -23,6 +25,7 @@ impl Report {
             readiness: Readiness::Starting(reason.into()),
             ports: BTreeSet::new(),
             conditions: Vec::new(),
+            services: ServiceOutcomes::default(),
         }
     }
 

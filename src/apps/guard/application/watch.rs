@@ -5,6 +5,7 @@
 //! failure of any other service is a condition. In an application without ports, every service is a front.
 
 use super::container::{Container, Health, Life};
+use super::outcomes::Outcomes;
 use super::report::Report;
 use crate::copy::status::Readiness;
 use std::collections::{BTreeMap, BTreeSet};
@@ -219,6 +220,7 @@ impl Front<'_> {
 pub(super) struct Watch<'a> {
     fronts: Vec<Front<'a>>,
     history: History,
+    outcomes: Outcomes,
     last_at: Duration,
     has_worked: bool,
     /// For how long fronts have failed while none has worked.
@@ -252,6 +254,7 @@ impl<'a> Watch<'a> {
                     .collect(),
                 ..History::default()
             },
+            outcomes: Outcomes::new(application, dependencies),
             last_at: Duration::ZERO,
             has_worked: false,
             failed_for: Duration::ZERO,
@@ -320,6 +323,7 @@ impl<'a> Watch<'a> {
             readiness,
             ports,
             conditions: Vec::from_iter(conditions),
+            services: self.outcomes.observe(containers, seen.now),
         }
     }
 

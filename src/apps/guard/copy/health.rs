@@ -147,6 +147,7 @@ fn describe(status: &Status) -> String {
     let mut copy = CopyStatus {
         state,
         details: details.lines().map(str::to_owned).collect(),
+        services: status.outcomes(),
         ..CopyStatus::default()
     };
     status.control.describe(&mut copy);

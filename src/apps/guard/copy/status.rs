@@ -10,7 +10,7 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::sync::{Arc, Condvar, Mutex};
 use std::time::{Duration, Instant};
-use synod_api::types::CopyState;
+use synod_api::types::{CopyState, ServiceOutcomes};
 use synod_volume::PackId;
 use synod_volume::failover::{Health, STANDBY_LIFETIME_MS};
 
@@ -88,6 +88,7 @@ struct Shared {
     conditions: Vec<String>,
     /// One line for each failing service of an application, apart from the reason of its readiness.
     failing_services: Vec<String>,
+    outcomes: ServiceOutcomes,
     approvals: Vec<String>,
     standbys: Vec<String>,
     is_checkpoint_overdue: bool,
@@ -129,6 +130,7 @@ impl Status {
                 warning: None,
                 conditions: Vec::new(),
                 failing_services: Vec::new(),
+                outcomes: ServiceOutcomes::default(),
                 approvals: Vec::new(),
                 standbys: Vec::new(),
                 is_checkpoint_overdue: false,
@@ -159,8 +161,13 @@ impl Status {
         lock(&self.shared).readiness = readiness;
     }
 
-    pub(crate) fn set_failing_services(&self, lines: Vec<String>) {
-        lock(&self.shared).failing_services = lines;
+    pub(crate) fn set_services(&self, failing: Vec<String>, outcomes: ServiceOutcomes) {
+        let mut shared = lock(&self.shared);
+        (shared.failing_services, shared.outcomes) = (failing, outcomes);
+    }
+
+    pub(super) fn outcomes(&self) -> ServiceOutcomes {
+        lock(&self.shared).outcomes.clone()
     }
 
     /// Closes an application's ports for good.

@@ -1,4 +1,4 @@
-//! `synod app cp`.
+//! `synod app cp` and `synod app import`.
 
 use super::access::{Access, from_copy};
 use super::copies::named;
@@ -30,6 +30,36 @@ pub(super) fn command() -> Command {
         path("to", "TO", "SERVICE:PATH, or a path here"),
     ])
     .after_help(EXAMPLES)
+}
+
+pub(super) fn import_command() -> Command {
+    let value = |id, name, help| Arg::new(id).value_name(name).required(true).help(help);
+    named(
+        "import",
+        "Send the first files of a volume that waits for them (owner-access: full)",
+    )
+    .args(options::key_options())
+    .args([
+        value(
+            "volume",
+            "VOLUME",
+            "The volume that `synod app status` names",
+        ),
+        value("folder", "FOLDER", "The folder whose content it gets"),
+    ])
+}
+
+pub(super) async fn import(args: &ArgMatches) -> Result<()> {
+    let folder = typed_path(text(args, "folder"))?;
+    ensure!(folder.is_dir(), "{} is not a folder", folder.display());
+    let (source, request) = (
+        Place::source(&open_local, &folder)?,
+        Request::Import(text(args, "volume").to_owned()),
+    );
+    let session = Access::new(args)?.open_at_holder(&request).await?;
+    transfer::upload(session, source)
+        .await
+        .map_err(|why| from_copy(&why))
 }
 
 /// As for Docker, `./a:b` is a local file.

@@ -1,5 +1,6 @@
 //! Creates, updates and deletes the CVMs of an application, and keeps it served meanwhile.
 
+use super::failure::Failure;
 use super::state::Application;
 use crate::address::Statuses;
 use crate::file::Kind;
@@ -83,6 +84,11 @@ fn asks_for_approval(name: &str, overtaken_for: Option<Duration>, advice: &str) 
     }
 }
 
+/// Whether only the owner can help.
+fn is_final(why: &anyhow::Error) -> bool {
+    why.is::<Paused>() || why.is::<Failure>()
+}
+
 impl Application<'_> {
     /// Asks the copy itself. If that fails, the error has what its provider says.
     async fn status(&mut self, host: u64) -> Result<CopyStatus> {
@@ -127,6 +133,11 @@ impl Application<'_> {
             "{name} runs the compose hash {}",
             plain(&status.compose_hash)
         );
+        let seen = self.challenges.entry(host).or_default();
+        seen.extend((!status.state.is_ready()).then(|| status.challenge.clone()));
+        let starts = seen.len();
+        self.check_copy(&name, &status, starts)?;
+        self.import(&name, &status).await?;
         match status.state {
             state if state.is_ready() => Ok(status),
             _ if status.questions().next().is_some() => {
@@ -143,11 +154,7 @@ impl Application<'_> {
                 let advice = format!("`synod app approve {app} --deployment {dir}`. {next}.");
                 Err(asks_for_approval(&name, overtaken_for, &advice))
             }
-            _ => {
-                let seen = self.challenges.entry(host).or_default();
-                seen.insert(status.challenge.clone());
-                bail!(why_not_ready(&name, &status, seen.len()))
-            }
+            _ => bail!(why_not_ready(&name, &status, starts)),
         }
     }
 
@@ -168,7 +175,7 @@ impl Application<'_> {
     async fn wait<T>(&mut self, mut check: impl AsyncFnMut(&mut Self) -> Result<T>) -> Result<T> {
         let timeout = self.site.options.timeout;
         let attempt = async || match check(self).await {
-            Err(why) if why.is::<Paused>() => Ok(Err(why)),
+            Err(why) if is_final(&why) => Ok(Err(why)),
             other => other.map(Ok),
         };
         until(timeout, attempt).await?
@@ -229,6 +236,7 @@ impl Application<'_> {
     pub(super) async fn update(&mut self, mut hosts: Vec<u64>) -> Result<()> {
         // This can take half an hour, after which the roles may have changed.
         self.before_boot(hosts[0]).await?;
+        self.begin_upgrade().await?;
         while !hosts.is_empty() {
             let mut found = Vec::new();
             for &host in &hosts {
@@ -289,6 +297,12 @@ impl Application<'_> {
     async fn restart(&mut self, host: u64) -> Result<()> {
         let (fingerprint, cvm) = (self.before_boot(host).await?, self.cvm(host).clone());
         let before = self.before_stop(&cvm).await?;
+        match &before {
+            Some(status) if status.is_mounted => {
+                self.snapshot_before_stop(&cvm.name, status).await?
+            }
+            Some(_) | None => {}
+        }
         self.cvm(host).runs = None;
         self.save()?;
         self.provider.update(&cvm, &self.release)?;
@@ -310,19 +324,24 @@ impl Application<'_> {
 
     pub(super) async fn await_service(&mut self) -> Result<()> {
         let is_served = async |it: &mut Self| {
+            // Any copy may be the one that has failed, or that waits for files.
+            let mut result = Ok(());
             for &host in it.spec.nodes.keys() {
-                it.ready(host).await?;
+                match it.ready(host).await {
+                    Err(why) if is_final(&why) => return Err(why),
+                    ready => result = result.and(ready.map(drop)),
+                }
             }
+            result?;
             // The copy on a host that is being replaced may still serve.
             let address = it.address()?;
             let statuses = address.statuses().await;
             let serving = statuses
                 .iter()
                 .find(|(_, it)| it.as_ref().is_ok_and(|it| it.state == CopyState::Serving));
-            Ok(address
-                .status(serving.context("no copy serves")?.0)
-                .await?
-                .1)
+            let (name, _) = serving.context("no copy serves")?;
+            let (status, app_ca) = address.status(name).await?;
+            it.check_services(&status).map(|()| app_ca)
         };
         let served = self.wait(is_served).await;
         // The owner must see what every copy offers before choosing.
@@ -332,6 +351,8 @@ impl Application<'_> {
             warn(&format!("warning: {}", told(&why)));
         }
         let app_ca = served?;
+        self.record().upgrade = None;
+        self.draft.save_as_served(self.folder)?;
         let has_retired = self.address()?.copies.len() > self.spec.nodes.len();
         (self.record().has_served, self.record().has_ever_served) = (!has_retired, true);
         let mut address = self.address()?;

@@ -82,6 +82,15 @@ pub(super) fn plan(facts: &Facts) -> Vec<Step> {
     steps
 }
 
+/// Withdraws the failed version's hash before the wait, because the old version may need a restore before it serves.
+pub(super) fn plan_revert(facts: &Facts) -> Vec<Step> {
+    let mut steps = plan(facts);
+    if facts.retired.is_empty() {
+        steps.sort_by_key(|it| *it == Step::AwaitService);
+    }
+    steps
+}
+
 impl Step {
     /// An upper estimate. It is zero for a step that sends no transaction.
     pub(super) fn gas(&self) -> u128 {

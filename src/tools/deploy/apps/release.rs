@@ -9,19 +9,24 @@ use crate::protect::deployed::{self, Input};
 use crate::release::{self, Release};
 use crate::{Published, following, secrets};
 use anyhow::{Context, Result, anyhow};
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use std::collections::BTreeSet;
-use std::path::Path;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
 use synod_attest::variables::{HASHES_OPTION, SECRET_VARIABLE};
+use synod_audit::compose::application::client::{Client, Kind};
+use synod_audit::compose::application::layout::INSTALLER;
+use synod_audit::compose::application::outer;
 use synod_audit::compose::{self, Logs};
 use synod_bucket::{Credentials, Location};
 use synod_chain::Roots;
 use synod_chain::pinned::Entry;
-use synod_compose::Application;
 use synod_compose::variables::{GATEWAY_DOMAIN, REGISTRY_LOGIN};
+use synod_compose::{Application, Yaml};
 use synod_wire::{Address, Hash};
 
 const NODES: &str = "SYNOD_GUARD_NODES";
+const SERVED: &str = "served.json";
 
 /// Before the provider has changed anything.
 pub(super) struct Draft {
@@ -30,7 +35,19 @@ pub(super) struct Draft {
     pub bucket: Option<Bucket>,
     /// The audit's lines about services, volumes and ports.
     pub summary: Vec<String>,
+    /// The folder on this machine for each volume under `import`.
+    pub imports: BTreeMap<String, PathBuf>,
     /// Every name of `allowed_envs`. With other names, the providers' CLIs would rewrite the compose file.
+    variables: Variables,
+}
+
+/// What the CVMs ran when the application last served. It has the secrets of the variables.
+#[derive(Serialize, Deserialize)]
+struct Served {
+    kms_id: String,
+    yaml: String,
+    json: String,
+    summary: Vec<String>,
     variables: Variables,
 }
 
@@ -175,8 +192,75 @@ impl Draft {
             application: made.application,
             bucket,
             summary: made.summary,
+            imports: made.imports,
             variables,
         })
+    }
+
+    pub(super) fn save_as_served(&self, folder: &Folder) -> Result<()> {
+        let served = Served {
+            kms_id: self.release.kms_id.clone(),
+            yaml: self.release.yaml.clone(),
+            json: self.release.json.clone(),
+            summary: self.summary.clone(),
+            variables: self.variables.clone(),
+        };
+        folder.write(SERVED, &serde_json::to_string(&served)?)
+    }
+
+    /// The version that last served, with today's nodes. `None` if the folder has no record of one.
+    pub(super) fn served(
+        site: &Site<'_>,
+        app: &App,
+        folder: &Folder,
+        cluster: &Published,
+    ) -> Result<Option<Self>> {
+        let Some(text) = folder.read(SERVED)? else {
+            return Ok(None);
+        };
+        let damaged = || {
+            format!(
+                "{} is damaged. Delete it",
+                folder.path.join(SERVED).display()
+            )
+        };
+        let mut served: Served = serde_json::from_str(&text).with_context(damaged)?;
+        served
+            .variables
+            .entry(NODES.to_owned())
+            .and_modify(|it| *it = cluster.urls().join(","));
+        let outer = Yaml::parse(&served.yaml).with_context(damaged)?;
+        let guard = Client::read(Kind::Guard, outer.get("services").get(outer::SERVICE))?;
+        Ok(Some(Self {
+            application: Application::parse(guard.value("compose").with_context(damaged)?)?,
+            release: Release {
+                contract: Address::default(),
+                kms_id: served.kms_id,
+                hash: manifest::hash(&served.json),
+                yaml: served.yaml,
+                json: served.json,
+                warnings: Vec::new(),
+                phala_nonce: None,
+            },
+            bucket: Bucket::load(site, app)?,
+            summary: served.summary,
+            imports: BTreeMap::new(),
+            variables: served.variables,
+        }))
+    }
+
+    /// Whether both have the same image of Synod, which their installers name.
+    pub(super) fn has_guard_of(&self, other: &Self) -> bool {
+        let installer = |it: &Self| {
+            Some(
+                Yaml::parse(&it.release.yaml)
+                    .ok()?
+                    .get("services")
+                    .get(INSTALLER)
+                    .clone(),
+            )
+        };
+        installer(self) == installer(other)
     }
 
     fn variables_on(&self, spec: &Spec, host: u64) -> Variables {

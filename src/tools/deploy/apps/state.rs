@@ -13,10 +13,18 @@ use anyhow::{Context, Result, ensure};
 use futures_util::TryStreamExt as _;
 use rand_core::{OsRng, RngCore};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Instant;
-use synod_chain::Chain;
+use synod_chain::{Chain, Wallet};
 use synod_command::output::warn;
 use synod_wire::Address;
+
+/// Which version of an application to deploy.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Version {
+    OfFile,
+    LastServed,
+}
 
 pub(super) struct Application<'a> {
     pub site: &'a Site<'a>,
@@ -28,6 +36,9 @@ pub(super) struct Application<'a> {
     pub provider: Provider<'a>,
     pub journal: Journal,
     pub draft: Draft,
+    pub version: Version,
+    /// The key of this run, which signs requests to the copies if it may.
+    pub wallet: Option<Arc<Wallet>>,
     /// With the provider's changes, after [`Self::rewrite`]. Its app id is zero until there is one.
     pub release: Release,
     /// `None` until the app contract exists.
@@ -45,6 +56,7 @@ impl<'a> Application<'a> {
         spec: &'a Spec,
         folder: &'a Folder,
         cluster: &'a Published,
+        version: Version,
     ) -> Result<Self> {
         let mut journal = Journal::load(folder)?;
         // The keys depend on the KMS, and the data on the keys and the cluster.
@@ -78,11 +90,18 @@ impl<'a> Application<'a> {
         if spec.provider == Kind::Simulator && !folder.path.join("simulator").exists() {
             std::os::unix::fs::symlink("../../simulator", folder.path.join("simulator"))?;
         }
-        let draft = Draft::new(site, app, spec, folder, cluster)?;
+        let draft = match version {
+            Version::OfFile => Draft::new(site, app, spec, folder, cluster)?,
+            Version::LastServed => Draft::served(site, app, folder, cluster)?.context(
+                "no earlier version is recorded. Put the old compose file back, and deploy that",
+            )?,
+        };
         Ok(Self {
             provider: Provider::open(spec, folder, &journal)?,
             release: draft.release.clone(),
             chain: None,
+            version,
+            wallet: None,
             challenges: BTreeMap::new(),
             overtaken_at: BTreeMap::new(),
             site,

@@ -12,7 +12,7 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use synod_audit::compose::application::client::{Client, Flags, Kind};
 use synod_audit::compose::application::outer;
 use synod_compose::Application;
@@ -36,6 +36,7 @@ pub(crate) struct Output {
     pub yaml: String,
     pub flags: Flags,
     pub application: Application,
+    pub imports: BTreeMap<String, PathBuf>,
     /// The variables that carry the files, the application's own variables and a registry's login.
     pub packed: Vec<(String, String)>,
     /// All that the file of variables has.
@@ -151,6 +152,7 @@ fn generate(input: &Input<'_>) -> Result<Output> {
         flags,
         used: &whole.published | &whole.application.variables,
         application: whole.application,
+        imports: whole.imports,
         packed: whole.packed,
         values: whole.values,
         summary,

@@ -2,6 +2,7 @@
 
 use super::notes::Notes;
 use anyhow::{Context, Result, bail, ensure};
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io::{ErrorKind, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
@@ -23,6 +24,8 @@ pub(super) struct Local<'a> {
     /// Synod's own secrets are in the folder of this path. They must not come along.
     pub secret: &'a Path,
     pub files: Files,
+    /// The folders under `import` in x-synod, by their volumes. Their files do not come along, but are sent later.
+    pub imports: BTreeMap<String, PathBuf>,
     /// The path of each read-only item, and its name.
     names: Vec<(PathBuf, String)>,
 }
@@ -33,6 +36,7 @@ impl<'a> Local<'a> {
             folder,
             secret,
             files: Files::default(),
+            imports: BTreeMap::new(),
             names: Vec::new(),
         }
     }
@@ -154,6 +158,21 @@ fn entry(place: &Path, path: String, open: &mut Vec<String>) -> Result<Entry> {
         gid: about.gid(),
         content,
     })
+}
+
+/// Replaces each folder in `import` by the name of its volume, and returns where those folders are.
+pub(super) fn name_imports(
+    import: &mut BTreeSet<String>,
+    folder: &Path,
+) -> BTreeMap<String, PathBuf> {
+    let paths = Vec::from_iter(import.extract_if(.., |it| it.contains('/')));
+    let named = BTreeMap::from_iter(
+        paths
+            .iter()
+            .map(|it| (slug("bind", it), locate(folder, it))),
+    );
+    import.extend(named.keys().cloned());
+    named
 }
 
 /// Where the source of a mount is on this machine.

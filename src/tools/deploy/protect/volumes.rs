@@ -273,12 +273,13 @@ impl Editor<'_, '_> {
     fn protect(&mut self, name: &str, mount: &Mount, path: &str, root: &str) -> Result<Yaml> {
         let (volume, source) = (self.name("bind", root)?, root.replace("$$", "$"));
         let (is_file, target) = (self.is_file(&path.replace("$$", "$")), &mount.target);
-        let is_filled = is_file || has_files(self.local.folder, &source);
+        let is_imported = self.local.imports.contains_key(&volume);
+        let is_filled = is_file || !is_imported && has_files(self.local.folder, &source);
         let mut subpath = below(path, root).unwrap_or_default().replace("$$", "$");
         let item = format!("{}{volume}", files::VOLUME);
         if is_filled && !self.local.files.0.contains_key(&item) {
             let entries = self.local.read(&source).map_err(|why| {
-                anyhow!("{why:#}. To start without its files, mount `{volume}:{target}` instead, and add {volume} to the top-level `volumes`")
+                anyhow!("{why:#}. To send them once, add `import: [{source}]` to x-synod. To start without them, mount `{volume}:{target}` instead, and add {volume} to the top-level `volumes`")
             })?;
             self.local.files.0.insert(
                 item.clone(),
@@ -295,7 +296,7 @@ impl Editor<'_, '_> {
                 &mut self.local.files.0.entry(item).or_default().entries,
                 &subpath,
             ),
-            (false, true) if is_filled => return Ok(short_form(&volume, mount)),
+            (false, true) if is_filled || is_imported => return Ok(short_form(&volume, mount)),
             (false, true) => {
                 self.warn_of_new(name, target, &volume);
                 return Ok(short_form(&volume, mount));

@@ -8,8 +8,8 @@ use super::notes::Notes;
 use super::{changes, defaults, environment, platform, redis, services, volumes};
 use crate::Published;
 use anyhow::{Context, Result, bail, ensure};
-use std::collections::BTreeSet;
-use std::path::Path;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
 use synod_attest::variables::HASHES_OPTION;
 use synod_audit::compose::application::client::{Client, Flags, Kind};
 use synod_audit::compose::application::{DEVELOPMENT_CHAIN, outer, programs};
@@ -81,6 +81,8 @@ pub(super) struct Whole {
     pub outer: Yaml,
     pub application: Application,
     pub files: Files,
+    /// The folder on this machine for each volume under `import`.
+    pub imports: BTreeMap<String, PathBuf>,
     /// The variables that carry `files`, and those with a registry's login.
     pub packed: Vec<(String, String)>,
     /// All that `.env` has.
@@ -108,7 +110,14 @@ pub(super) fn protect(mut file: Yaml, plan: &Plan<'_>, notes: &mut Notes) -> Res
         values.read(path, Format::Dotenv, &Values::default())?;
     }
     let published = defaults::apply(&mut file, &values, notes);
-    let files = collect(&mut file, &values, &settings, plan, notes)?;
+    if plan.clients == Clients::Local {
+        // A trial has no owner who could send files.
+        settings.import.clear();
+    }
+    let mut local = Local::new(plan.folder, plan.secret);
+    let imports = local::name_imports(&mut settings.import, plan.folder);
+    local.imports.clone_from(&imports);
+    let files = collect(&mut file, local, &values, &settings, plan, notes)?;
     settings.files = files.hashes()?;
     let mut packed = notes.check("files", files.pack()).unwrap_or_default();
     packed.extend(environment::registry_login(&values, &files, notes));
@@ -118,6 +127,7 @@ pub(super) fn protect(mut file: Yaml, plan: &Plan<'_>, notes: &mut Notes) -> Res
         outer,
         application,
         files,
+        imports,
         packed,
         values,
         published,
@@ -127,6 +137,7 @@ pub(super) fn protect(mut file: Yaml, plan: &Plan<'_>, notes: &mut Notes) -> Res
 /// Brings the services into the form that guard runs, and returns what comes along with them.
 fn collect(
     file: &mut Yaml,
+    mut local: Local<'_>,
     values: &Values,
     settings: &Settings,
     plan: &Plan<'_>,
@@ -138,7 +149,6 @@ fn collect(
     let overrides = check_overrides(file, plan.folder, &mut notes.warnings);
     notes.check("volumes", overrides);
     services::prepare(file, plan.inspect, notes);
-    let mut local = Local::new(plan.folder, plan.secret);
     volumes::name_all(file, &mut local, plan.inspect, notes);
     local.add_configs(file, notes);
     let mut files = local.files;

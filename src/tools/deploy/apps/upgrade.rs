@@ -1,0 +1,227 @@
+//! Prepares the way back from an application's upgrade, and offers it after a failure.
+
+use super::failure::Failure;
+use super::release::Draft;
+use super::state::{Application, Version};
+use crate::address::AppAddress;
+use crate::journal::Upgrade;
+use crate::wait::until;
+use anyhow::{Context, Result, ensure};
+use std::time::Duration;
+use synod_api::types::{CopyState, CopyStatus, VolumeSnapshot};
+use synod_attest::date::utc;
+use synod_command::output::{plain, told, warn};
+use synod_command::owner::confirmed;
+use synod_command::say;
+use synod_net::application::control::{Action, Request};
+use synod_wire::key::message_digest;
+
+/// An outage of the bucket must not block a repair for longer.
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(60);
+
+impl Application<'_> {
+    /// Records the start of an upgrade, before any copy changes. An earlier record stays, because the data may have been
+    /// migrated since then.
+    pub(super) async fn begin_upgrade(&mut self) -> Result<()> {
+        if !self.record().has_ever_served || self.record().upgrade.is_some() {
+            return Ok(());
+        }
+        let address = self.address()?;
+        let statuses = address.statuses().await;
+        let holder = statuses.values().flatten().find(|it| it.is_mounted);
+        self.record().upgrade = Some(Upgrade {
+            snapshot: holder
+                .and_then(|it| it.snapshots.last())
+                .map(|it| (it.number, it.time_s)),
+            failed: holder
+                .map(|it| it.services.failed.clone())
+                .unwrap_or_default(),
+            has_run: false,
+        });
+        self.save()
+    }
+
+    /// Takes a volume snapshot on the copy that has the volume, just before that copy stops.
+    pub(super) async fn snapshot_before_stop(
+        &mut self,
+        copy: &str,
+        status: &CopyStatus,
+    ) -> Result<()> {
+        let is_untouched = self.record().upgrade.as_ref().is_some_and(|it| !it.has_run);
+        let has_changed = status.compose_hash != self.release.hash.to_string();
+        if is_untouched
+            && has_changed
+            && self.version == Version::OfFile
+            && self.app.bucket.is_some()
+        {
+            match self.take_snapshot(&self.address()?, copy, status).await {
+                Ok(it) => {
+                    say!("        took volume snapshot {}", it.number);
+                    self.record().upgrade.get_or_insert_default().snapshot =
+                        Some((it.number, it.time_s));
+                }
+                Err(why) => warn(&format!(
+                    "warning: no volume snapshot was taken before the upgrade: {}",
+                    told(&why)
+                )),
+            }
+        }
+        self.record()
+            .upgrade
+            .iter_mut()
+            .for_each(|it| it.has_run = true);
+        self.save()
+    }
+
+    async fn take_snapshot(
+        &self,
+        address: &AppAddress,
+        copy: &str,
+        status: &CopyStatus,
+    ) -> Result<VolumeSnapshot> {
+        let wallet = self
+            .wallet
+            .as_ref()
+            .filter(|it| Some(it.address().to_string()) == status.owner);
+        let wallet = wallet.context(
+            "this run lacks the approver's key. Run `synod app snapshot` before an upgrade",
+        )?;
+        let (identity, action) = (address.identity()?, Action::Snapshot);
+        let mut request = Request {
+            action,
+            challenges: vec![address.status(copy).await?.0.challenge],
+            signature: String::new(),
+        };
+        let digest = message_digest(request.line(identity.app, &status.counter).as_bytes());
+        request.signature = format!(
+            "0x{}",
+            hex::encode(synod_chain::operator::sign(wallet, digest))
+        );
+        let body = serde_json::to_string(&request)?;
+        let answer = identity
+            .call(address.route(copy)?, "POST /request", &body)
+            .await?;
+        ensure!(answer.code == 202, plain(&answer.body));
+        let number: u64 = answer.body.parse()?;
+        let is_stored = async || {
+            let mut all = address.status(copy).await?.0.snapshots.into_iter();
+            all.find(|it| it.number == number)
+                .context("the volume snapshot is not in the bucket yet")
+        };
+        until(SNAPSHOT_TIMEOUT, is_stored).await
+    }
+
+    /// Fails with a [`Failure`] if this copy's version does not work. `starts` counts the runs of its guard.
+    pub(super) fn check_copy(
+        &mut self,
+        copy: &str,
+        status: &CopyStatus,
+        starts: usize,
+    ) -> Result<()> {
+        if let Some(upgrade) = self
+            .record()
+            .upgrade
+            .as_mut()
+            .filter(|it| status.is_mounted && !it.has_run)
+        {
+            // It has taken over by itself.
+            upgrade.has_run = true;
+            self.save()?;
+        }
+        // Without an upgrade, a failed service matters only if the copy names it as the reason for not serving.
+        let is_reason = |name: &String| {
+            status
+                .details
+                .first()
+                .is_some_and(|it| it.split(' ').next() == Some(name))
+        };
+        let before = self.record().upgrade.as_ref().map(|it| &it.failed);
+        let counts = |name: &String| {
+            !status.state.is_ready() && is_reason(name)
+                || before.is_some_and(|it| !it.contains(name))
+        };
+        Failure::of(copy, status, counts, starts).map_or(Ok(()), |it| Err(it.into()))
+    }
+
+    /// Fails while the serving copy has not shown that an upgrade has worked.
+    pub(super) fn check_services(&mut self, status: &CopyStatus) -> Result<()> {
+        let undecided = &status.services.undecided;
+        ensure!(
+            undecided.is_empty() || self.record().upgrade.is_none(),
+            plain(&format!(
+                "these services must still end, or keep running: {}",
+                undecided.join(", ")
+            ))
+        );
+        Ok(())
+    }
+
+    /// Shows why the copies have not come up, and the ways back. Returns whether to go back now, on the present data. It
+    /// never restores a snapshot, because a host can force the failure.
+    pub(super) async fn explain_failure(&mut self, why: &anyhow::Error) -> Result<bool> {
+        let (address, name) = (self.address()?, &self.app.name);
+        let statuses = address.statuses().await;
+        let is_slow =
+            |it: &Result<CopyStatus>| it.as_ref().is_ok_and(|it| it.state == CopyState::Starting);
+        let slow = statuses
+            .iter()
+            .find(|it| is_slow(it.1))
+            .map(|it| Failure::of_slow(it.0));
+        let Some(failure) = why.downcast_ref().or(slow.as_ref()) else {
+            return Ok(false);
+        };
+        failure
+            .show_cause(name, &address, self.wallet.as_deref())
+            .await;
+        let Some(upgrade) = self.record().upgrade.clone() else {
+            return Ok(false);
+        };
+        let Some(old) = Draft::served(self.site, self.app, self.folder, self.cluster)? else {
+            warn("The old version is still allowed. To go back, deploy the old compose file.");
+            return Ok(false);
+        };
+        warn(&format!(
+            "\nThe upgrade of {name} has failed: {}",
+            plain(&why.root_cause().to_string())
+        ));
+        self.show_ways_back(&upgrade, &old);
+        let is_safe =
+            self.draft.application.settings.is_backward_compatible && self.draft.has_guard_of(&old);
+        Ok(match (self.version, self.site.options.never_asks) {
+            (Version::LastServed, _) => false,
+            (Version::OfFile, true) => is_safe,
+            (Version::OfFile, false) => {
+                confirmed("Run the old version on the present data now?", false).is_ok()
+            }
+        })
+    }
+
+    fn show_ways_back(&self, upgrade: &Upgrade, old: &Draft) {
+        let (name, dir) = (&self.app.name, self.site.folder.path.display());
+        if self.version == Version::OfFile {
+            let cost = match upgrade.has_run {
+                true => {
+                    "It loses no write, but must cope with whatever the new version has changed."
+                }
+                false => "The new version has not been given the data.",
+            };
+            warn(&format!(
+                "- The old version on the present data. {cost}\n    synod deploy --revert {name}"
+            ));
+        }
+        if !self.draft.has_guard_of(old) {
+            warn(
+                "  Synod's image has changed too, and the old one may refuse a volume that the new one has written.",
+            );
+        }
+        match upgrade.snapshot.filter(|_| upgrade.has_run) {
+            Some((number, time_s)) => warn(&format!(
+                "- The old version on volume snapshot {number}. It undoes every write since {}. After --revert, run:\n    \
+                 synod app restore {name} {number} --deployment {dir}",
+                utc(time_s)
+            )),
+            None if upgrade.has_run => warn("There is no volume snapshot from before the upgrade."),
+            None => {}
+        }
+    }
+}
