@@ -2,6 +2,7 @@
 
 import itertools
 import os
+import re
 import threading
 import time
 
@@ -55,6 +56,8 @@ volumes:
   db:
 """
 GOOD, BAD = "create table if not exists orders (name text)", "alter table orders drop column missing"
+# A step that is taken, and not only planned.
+WITHDRAWS = re.compile(r"\d/\d+ +withdraw compose hash")
 DUMP = b"create table users (name text); insert into users values ('imported');"
 
 
@@ -102,8 +105,8 @@ def failed_upgrade(it, customer):
     output = it.deploy(code=1)
     for text in ('column "missing"', "took volume snapshot", "synod deploy --revert web", "synod app restore web"):
         assert text in output, output
-    assert "withdraw" not in output.partition("cost ")[2] and "does not exist" in app(it, "logs", "migrate")
-    assert "withdraw compose hash" in it.deploy("--revert=web").partition("cost ")[2]
+    assert not WITHDRAWS.search(output) and "does not exist" in app(it, "logs", "migrate")
+    assert WITHDRAWS.search(it.deploy("--revert=web"))
     follow(it, customer)
     customer.report_pause(began)
     assert {copy["compose_hash"] for copy in it.status().values()} == hashes
