@@ -30,9 +30,10 @@ pub(super) async fn run(
     Report::starting("checking the images").publish()?;
     let mut engine = Engine::start(Some(File::create(LOG)?))?;
     let attempts = async {
-        let mut pause = PAUSE_MIN;
-        while let Some(obstacle) = attempt(application, compose).await? {
-            Report::starting(obstacle).publish()?;
+        let (mut pause, mut last) = (PAUSE_MIN, None::<String>);
+        while let Some(obstacle) = attempt(application, compose, last.as_deref()).await? {
+            Report::starting(&obstacle).publish()?;
+            last = Some(obstacle);
             tokio::time::sleep(pause).await;
             pause = PAUSE_MAX.min(2 * pause);
         }
@@ -62,8 +63,12 @@ fn show_failure(why: &anyhow::Error) -> Result<()> {
     Ok(Report::starting(format!("{why}: {last}")).publish()?)
 }
 
-/// Returns what keeps the application from running, if anything does.
-async fn attempt(application: &Application, compose: &Compose) -> Result<Option<String>> {
+/// Returns what keeps the application from running, if anything does. `last` is the result of the attempt before.
+async fn attempt(
+    application: &Application,
+    compose: &Compose,
+    last: Option<&str>,
+) -> Result<Option<String>> {
     if !compose.run(&["config", "--quiet"]).await? {
         let unset = application
             .variables
@@ -83,13 +88,11 @@ async fn attempt(application: &Application, compose: &Compose) -> Result<Option<
         ));
     }
     let mut unused = engine::ids("/images/json").await?;
+    if let Some(obstacle) = pull_missing(application, last).await? {
+        return Ok(Some(obstacle));
+    }
     for (name, service) in application.file.get("services").entries() {
         let image = service.get("image").text().unwrap_or_default();
-        if engine::image(image).await?.is_none()
-            && let Some(cause) = pull(image).await?
-        {
-            return Ok(Some(format!("cannot pull {image}: {cause}")));
-        }
         let about = engine::image(image).await?;
         let about = about.with_context(|| format!("the engine has lost {image}"))?;
         if let Some(path) = unlisted_volume(service, &about) {
@@ -103,6 +106,28 @@ async fn attempt(application: &Application, compose: &Compose) -> Result<Option<
     for id in unused {
         // An image that stays only takes space.
         Job::succeeds(docker(&["image", "rm", "--force", &id])).await?;
+    }
+    Ok(None)
+}
+
+/// Pulls the images that the engine lacks, and shows which one it is at. Returns why one has failed, if one has.
+async fn pull_missing(application: &Application, last: Option<&str>) -> Result<Option<String>> {
+    let services = application.file.get("services").entries().iter();
+    let images = BTreeSet::from_iter(services.filter_map(|it| it.1.get("image").text()));
+    for (number, image) in (1..).zip(&images) {
+        if engine::image(image).await?.is_some() {
+            continue;
+        }
+        let name = image.split('@').next().unwrap_or_default();
+        let progress = format!("pulling {name} ({number} of {})", images.len());
+        let reason = match last {
+            Some(obstacle) => format!("{progress}. The last attempt has failed: {obstacle}"),
+            None => progress,
+        };
+        Report::starting(reason).publish()?;
+        if let Some(cause) = pull(image).await? {
+            return Ok(Some(format!("cannot pull {image}: {cause}")));
+        }
     }
     Ok(None)
 }
