@@ -14,6 +14,8 @@ from machine import IS_DISPOSABLE
 
 ENGINE = "docker:29-dind"
 PYTHON = "python:3.13-slim"
+# Only a disposable host has it. It has Python and OpenSSL, for ingress.py.
+INGRESS = "stand-in/dstack-ingress:1"
 # The registry of a disposable host. Its engines use it in place of Docker Hub.
 MIRROR = "198.18.0.1:5000"
 PREPARED = ROOT / "target/docker"
@@ -89,6 +91,8 @@ def _make_stand_in(name: str) -> None:
         case "node:24-alpine":
             steps = f"RUN ln -s {NODE}/bin/node /usr/local/bin/node"
             publish(_extend("stand-in", pull(PYTHON), steps, NODE / "bin/node", "/usr/bin/bash"), f"library/{name}")
+        case _ if name == INGRESS:
+            publish(_extend("stand-in", pull(PYTHON), "", "/usr/bin/openssl"), name)
         case _ if name == ENGINE:
             publish(pull("docker:26.1-dind"), f"library/{name}")
 

@@ -33,6 +33,7 @@ CHECKS = {
 }
 # These restart the engine, change the firewall and files of the system, or need the packages of a stand-in image.
 INVASIVE = {
+    "address": "address.check",
     "shop": "whole.shop",
     "web-application": "daily.web_application",
     "unattended": "daily.unattended",

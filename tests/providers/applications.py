@@ -148,6 +148,26 @@ def application_mistakes(site: Site) -> None:
     site.refuses("public_logs")
 
 
+def placement(site: Site) -> None:
+    """A port without guard's TLS has one URL, and hosts 3 and 4 share a gateway."""
+    table = write_notes(site) | {"hosts": [1, 2]}
+    Path("notes.yaml").write_text(NOTES.partition("  tls:")[0])
+    site.applications["notes"] = table
+    site.refuses("several-urls")
+    shared = site.applications["notes"] = table | {"hosts": [3], "host": {"4": site.node_on(4)}}
+    output = site.deploy()
+    url = f"https://{address('notes')['app_id'].removeprefix('0x')}-7000.gateway"
+    assert re.findall(r"(?m)^port 7000 +(.*)", output) == [f"{url}3.test"]
+    site.applications["notes"] = shared | {"hosts": [1, 3]}
+    site.refuses("different gateways")
+    site.applications["notes"] |= {"several-urls": True}
+    assert re.findall(r"(?m)^port 7000 +(.*)", site.deploy()) == [f"{url}1.test", f"{url}3.test"]
+    # An earlier release has placed copies like this without the setting.
+    site.applications["notes"] = shared | {"hosts": [2, 3]}
+    assert "warning: [app.notes]: the URL" in site.deploy()
+    assert sorted(it.host.number for it in copies(site, "notes")) == [2, 3, 4]
+
+
 def merged_files(site: Site) -> None:
     """Docker Compose reads `extends` and `include`, and writes no private value into the measured file."""
     compose, docker = ROOT / "target/compose/bin/docker-compose", site.programs / "docker"

@@ -67,24 +67,24 @@ class Gateway:
                 return data.replace(self.pruned_block().encode(), b"0x" + b"f" * 64)
             return data
 
-        await _relay(reader, writer, [("127.0.0.1", chain.PORT)], b"", prune)
+        await relay(reader, writer, [("127.0.0.1", chain.PORT)], b"", prune)
 
     async def _to_bucket(self, reader: StreamReader, writer: StreamWriter) -> None:
         with contextlib.closing(writer), contextlib.suppress(OSError):
-            await _relay(reader, writer, [("127.0.0.1", self.bucket_port)], b"")
+            await relay(reader, writer, [("127.0.0.1", self.bucket_port)], b"")
 
     async def _route(self, reader: StreamReader, writer: StreamWriter) -> None:
         with contextlib.closing(writer), contextlib.suppress(OSError, EOFError):
             header = await reader.readexactly(5)
             hello = await reader.readexactly(int.from_bytes(header[3:]))
-            name = re.fullmatch(r"([0-9a-f]{40})-(\d+)s\.(.+)", _server_name(hello))
+            name = re.fullmatch(r"([0-9a-f]{40})-(\d+)s\.(.+)", server_name(hello))
             if name and (addresses := self._guests.get((name[1], name[3]))):
-                await _relay(reader, writer, [(it, int(name[2])) for it in addresses], header + hello)
-            elif _server_name(hello) in self._logs:
-                await _relay(reader, writer, [("127.0.0.1", LOG_PORT)], header + hello)
+                await relay(reader, writer, [(it, int(name[2])) for it in addresses], header + hello)
+            elif server_name(hello) in self._logs:
+                await relay(reader, writer, [("127.0.0.1", LOG_PORT)], header + hello)
 
 
-def _server_name(client_hello: bytes) -> str:
+def server_name(client_hello: bytes) -> str:
     """RFC 8446, section 4.1.2, and RFC 6066, section 3."""
     rest = io.BytesIO(client_hello[38:])
 
@@ -116,7 +116,7 @@ async def _first_to_accept(targets: list[tuple[str, int]]) -> tuple[StreamReader
     return winner
 
 
-async def _relay(
+async def relay(
     reader: StreamReader, writer: StreamWriter, targets: list[tuple[str, int]], first: bytes, edit: Edit = bytes
 ) -> None:
     far_reader, far_writer = await _first_to_accept(targets)

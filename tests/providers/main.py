@@ -58,6 +58,7 @@ TABLE: list[tuple[Callable[[Site], None], list[str], dict[str, int]]] = [
     (applications.application_lost_requests, BOTH, {}),
     (applications.application_lost_answers, BOTH, {}),
     (applications.application_mistakes, ["dstack"], {}),
+    (applications.placement, ["dstack"], {}),
     (applications.merged_files, ["dstack"], {}),
     (applications.wrong_bucket, ["dstack"], {}),
     (applications.absent_cvms, ["dstack"], {}),

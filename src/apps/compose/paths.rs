@@ -2,6 +2,8 @@
 
 /// The guest agent's socket.
 pub const SOCKET: &str = "/var/run/dstack.sock";
+/// The guest agent's socket for clients of dstack 0.3. It reaches a service as any other path of the guest does.
+pub const TAPPD_SOCKET: &str = "/var/run/tappd.sock";
 /// Guard's `--dir`.
 pub const DIR: &str = "/synod/data";
 /// The only entry of an application's volume. A volume without it holds one program's files.

@@ -19,6 +19,7 @@ mod summary;
 #[cfg(test)]
 mod tests;
 mod upgrade;
+mod urls;
 
 pub(crate) use site::Site;
 
@@ -96,6 +97,7 @@ impl Site<'_> {
                 let cluster = release::imaginary_cluster(self, &folder)?;
                 let mut application =
                     Application::open(self, app, &spec, &folder, &cluster, Version::OfFile)?;
+                urls::check_placement(&application)?;
                 application.check_hosts(spec.nodes.keys().copied())?;
                 application.rewrite()?;
                 application.test_bucket().await
@@ -191,6 +193,9 @@ impl Site<'_> {
             self.options,
         );
         let mut application = Application::open(self, app, &spec, &folder, cluster, version)?;
+        if version == Version::OfFile {
+            urls::check_placement(&application)?;
+        }
         application.journal.share_signed_nonce(self.folder);
         payer::await_interrupted(self.ground, &application.journal, self.owner).await?;
         let at = Pinned::newest(self.ground).await?;

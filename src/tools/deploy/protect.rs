@@ -8,6 +8,7 @@ mod dotenv;
 mod environment;
 mod flags;
 mod image;
+pub(crate) mod ingress;
 mod interpolation;
 mod local;
 mod losses;

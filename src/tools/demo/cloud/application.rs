@@ -19,6 +19,8 @@ use tokio::task::JoinSet;
 pub(super) const SOCKETS: &str = "net";
 const FILE: &str = "compose.json";
 const AGENT: &str = "/var/run/dstack.sock";
+/// The name of the agent's socket for clients of dstack 0.3.
+pub(super) const TAPPD: &str = "tappd.sock";
 
 pub(super) struct Containers {
     dir: PathBuf,
@@ -133,6 +135,14 @@ fn localise(file: &mut Value, settings: &Settings, dir: &Path) -> Result<()> {
     };
     mounts.retain(|it| !it.as_str().is_some_and(is_replaced));
     mounts.extend([program.clone(), bind(&dir.join("dstack.sock"), AGENT)]);
+    for mount in &mut mounts {
+        if let [source, target, _] =
+            Vec::from_iter(mount.as_str().unwrap_or_default().split(':'))[..]
+            && Path::new(source) == Path::new(AGENT).with_file_name(TAPPD)
+        {
+            *mount = bind(&dir.join(TAPPD), target);
+        }
+    }
     let mut ports = BTreeSet::from_iter(settings.port..=settings.port + 10);
     if let Some(bucket) = words.iter().find_map(|it| it.strip_prefix("--bucket=")) {
         mounts.extend(

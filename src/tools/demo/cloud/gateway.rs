@@ -1,5 +1,5 @@
 //! The address that a dstack gateway gives to a whole app. Each connection reaches one of the nodes that run,
-//! unless its TLS hello names a port of an application.
+//! unless its TLS hello or its HTTP request names a port of an application.
 
 use super::application::SOCKETS;
 use super::store::{self, Guest};
@@ -58,14 +58,14 @@ async fn relay(mut client: TcpStream, first_port: u16, turn: usize) -> anyhow::R
     Ok(())
 }
 
-/// The id and the port of the name `ID-PORTs.localhost`, if the first packet has one.
+/// The id and the port of the name `ID-PORTs.localhost` or `ID-PORT.localhost`, if the first packet has one.
 async fn named_port(client: &TcpStream) -> Option<(String, u16)> {
     let mut hello = [0; 8192];
     let len = client.peek(&mut hello).await.ok()?;
     let text = String::from_utf8_lossy(&hello[..len]);
-    let (before, port) = text.split_once("s.localhost")?.0.rsplit_once('-')?;
+    let (before, port) = text.split_once(".localhost")?.0.rsplit_once('-')?;
     Some((
         before.get(before.len().checked_sub(40)?..)?.to_owned(),
-        port.parse().ok()?,
+        port.trim_end_matches('s').parse().ok()?,
     ))
 }

@@ -226,10 +226,13 @@ async fn boot(settings: &Settings, dir: &Path, vm: &Vm) -> Result<Booted> {
         )?)),
     };
     let (socket, seed) = (dir.join("dstack.sock"), host_seed(vm.host));
+    let mut agent = InstanceConfig::new(socket, seed);
+    agent.tappd = vm
+        .is_application()
+        .then(|| dir.join(super::application::TAPPD));
     Ok(Booted {
         instance_id: world.instance_id(&seed).map(hex::encode),
-        _agent: dstack_simulator::serve(Arc::new(world), vec![InstanceConfig::new(socket, seed)])
-            .await?,
+        _agent: dstack_simulator::serve(Arc::new(world), vec![agent]).await?,
         workload,
     })
 }

@@ -6,6 +6,7 @@ use crate::file::{self, App, Spec};
 use crate::journal::Folder;
 use crate::manifest::{self, Keys};
 use crate::protect::deployed::{self, Input};
+use crate::protect::ingress::Domains;
 use crate::release::{self, Release};
 use crate::{Published, following, secrets};
 use anyhow::{Context, Result, anyhow};
@@ -32,6 +33,7 @@ const SERVED: &str = "served.json";
 pub(super) struct Draft {
     pub release: Release,
     pub application: Application,
+    pub domains: Domains,
     pub bucket: Option<Bucket>,
     /// The audit's lines about services, volumes and ports.
     pub summary: Vec<String>,
@@ -48,6 +50,7 @@ struct Served {
     yaml: String,
     json: String,
     summary: Vec<String>,
+    domains: Domains,
     variables: Variables,
 }
 
@@ -190,6 +193,7 @@ impl Draft {
                 phala_nonce: None,
             },
             application: made.application,
+            domains: made.domains,
             bucket,
             summary: made.summary,
             imports: made.imports,
@@ -203,6 +207,7 @@ impl Draft {
             yaml: self.release.yaml.clone(),
             json: self.release.json.clone(),
             summary: self.summary.clone(),
+            domains: self.domains.clone(),
             variables: self.variables.clone(),
         };
         folder.write(SERVED, &serde_json::to_string(&served)?)
@@ -244,6 +249,7 @@ impl Draft {
             },
             bucket: Bucket::load(site, app)?,
             summary: served.summary,
+            domains: served.domains,
             imports: BTreeMap::new(),
             variables: served.variables,
         }))

@@ -4,6 +4,7 @@ use super::copies::SETTLE_TIMEOUT;
 use super::plan::Step;
 use super::site::Site;
 use super::state::Application;
+use super::urls;
 use crate::absent::{self, Presence};
 use crate::address::AppAddress;
 use crate::file::App;
@@ -153,20 +154,14 @@ pub(super) async fn show_state(application: &Application<'_>) -> Result<()> {
             "warning: {name} does not serve. Run: synod app status {name} --deployment {dir}"
         ));
     }
-    for port in application
-        .draft
-        .application
-        .ports
-        .iter()
-        .map(|it| it.public)
-    {
-        let gateway = address.copies.values().next().map_or("", |it| &it.gateway);
-        match address.tls_ports.contains(&port) {
-            true => say!("port {port:<6}synod connect {name} --deployment {dir} --port {port}"),
-            false => say!(
-                "port {port:<6}https://{}-{port}.{gateway}",
-                address.app_id.trim_start_matches("0x")
-            ),
+    for port in &application.draft.application.ports {
+        let number = port.public;
+        if address.tls_ports.contains(&number) {
+            say!("port {number:<6}synod connect {name} --deployment {dir} --port {number}");
+            continue;
+        }
+        for url in urls::of_port(application, &address, port) {
+            say!("port {number:<6}{}", plain(&url));
         }
     }
     Ok(())

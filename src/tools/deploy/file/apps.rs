@@ -23,6 +23,8 @@ pub(crate) struct App {
     pub compose: String,
     pub variables: Option<String>,
     pub hosts: BTreeMap<u64, Node>,
+    /// Whether the copies may be where one URL cannot reach them all.
+    pub has_several_urls: bool,
     pub size: Size,
     pub bucket: Option<String>,
     pub bucket_credentials: Option<String>,
@@ -153,6 +155,7 @@ fn read_one(table: &mut Section<'_>, name: String, spec: &Spec) -> App {
         compose: table.required("compose", text),
         variables: table.optional("variables", text),
         hosts: hosts(table, &name, spec),
+        has_several_urls: table.optional("several-urls", synod_input::boolean) == Some(true),
         size: Size::read(table, spec.provider),
         bucket: bucket(table, spec.provider),
         bucket_credentials: table.optional("bucket-credentials", text),

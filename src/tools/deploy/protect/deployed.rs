@@ -37,6 +37,7 @@ pub(crate) struct Output {
     pub flags: Flags,
     pub application: Application,
     pub imports: BTreeMap<String, PathBuf>,
+    pub domains: super::ingress::Domains,
     /// The variables that carry the files, the application's own variables and a registry's login.
     pub packed: Vec<(String, String)>,
     /// All that the file of variables has.
@@ -153,6 +154,7 @@ fn generate(input: &Input<'_>) -> Result<Output> {
         used: &whole.published | &whole.application.variables,
         application: whole.application,
         imports: whole.imports,
+        domains: whole.domains,
         packed: whole.packed,
         values: whole.values,
         summary,

@@ -3,6 +3,7 @@
 mod databases;
 mod files;
 mod hazards;
+mod ingress;
 mod variables;
 mod whole;
 

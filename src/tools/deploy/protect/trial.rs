@@ -152,6 +152,15 @@ fn localise(outer: &mut Yaml, agent: &Path, network: &str) -> Result<Vec<(u16, u
     let mut mounts = service.get("volumes").items().to_vec();
     mounts.retain(|it| ![SOCKET, paths::DIR].contains(&Mount::of(it).target.as_str()));
     mounts.push(bind(agent, SOCKET));
+    // This machine has no such socket, and Docker would create a folder in its place.
+    for item in &mut mounts {
+        if let Some(rest) = item
+            .text()
+            .and_then(|it| it.strip_prefix(paths::TAPPD_SOCKET))
+        {
+            *item = format!("/dev/null{rest}").into();
+        }
+    }
     service.set("volumes", Yaml::List(mounts));
     // A disk that outlived its cluster would take the next one for a rollback.
     service.set("tmpfs", paths::DIR);

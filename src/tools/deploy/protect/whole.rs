@@ -3,6 +3,7 @@
 use super::dotenv::{Format, Values};
 use super::flags::{self, set_default, value};
 use super::image::{self, Inspect};
+use super::ingress::{self, Domains};
 use super::local::{self, Local};
 use super::notes::Notes;
 use super::{changes, defaults, environment, platform, redis, services, volumes};
@@ -80,6 +81,7 @@ struct Earlier<'a> {
 pub(super) struct Whole {
     pub outer: Yaml,
     pub application: Application,
+    pub domains: Domains,
     pub files: Files,
     /// The folder on this machine for each volume under `import`.
     pub imports: BTreeMap<String, PathBuf>,
@@ -124,6 +126,7 @@ pub(super) fn protect(mut file: Yaml, plan: &Plan<'_>, notes: &mut Notes) -> Res
     let (outer, application) = wrap(file, settings, &files, earlier, plan, notes)?;
     check_revealed(&application, &files, notes);
     Ok(Whole {
+        domains: ingress::check(&application, &files, &values, plan.deployment, notes),
         outer,
         application,
         files,

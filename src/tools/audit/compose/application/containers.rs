@@ -3,6 +3,7 @@
 use super::client::{Client, Kind};
 use super::layout::{self, FOLDER, INSTALLED, INSTALLER, SOCKET};
 use super::review::Review;
+use synod_compose::paths;
 use synod_compose::settings::Settings;
 use synod_compose::syntax::{Mount, Source, clean_path, is_within};
 use synod_compose::{Risk, Yaml};
@@ -98,7 +99,7 @@ fn volumes(file: &Yaml, review: &mut Review) {
 }
 
 pub(super) fn is_socket(path: &str) -> bool {
-    [SOCKET, "/run/dstack.sock", "/var/run/tappd.sock"].contains(&path)
+    paths::is_agent_socket(path) || path == paths::TAPPD_SOCKET
 }
 
 /// The rules for a service that runs guard or the sidecar.

@@ -5,10 +5,10 @@ use super::*;
 use synod_compose::files::{self, Content, Files};
 
 /// A folder with a compose file.
-struct Project(tempfile::TempDir);
+pub(super) struct Project(tempfile::TempDir);
 
 impl Project {
-    fn new(files: &[(&str, &str)]) -> Self {
+    pub(super) fn new(files: &[(&str, &str)]) -> Self {
         let project = Self(tempfile::tempdir().unwrap());
         files
             .iter()
@@ -36,11 +36,11 @@ impl Project {
         )
     }
 
-    fn make(&self, text: &str) -> Protected {
+    pub(super) fn make(&self, text: &str) -> Protected {
         self.make_after(&Yaml::Null, text).unwrap()
     }
 
-    fn refusal(&self, text: &str) -> String {
+    pub(super) fn refusal(&self, text: &str) -> String {
         format!(
             "{:#}",
             self.make_after(&Yaml::Null, text).err().expect(text)
