@@ -63,6 +63,9 @@ def levels(folder):
         own = app(it, "logs", "--guard")
         assert "the application is up" in own and "earlier" not in own and "crashed" not in own
 
+        printed = run("docker", "logs", it.container(it.copy_that_is("serving")), with_errors=True)
+        assert "the application is up" in printed and "earlier" not in printed
+
         assert "the owner reads the services' logs" in deploy(it, "logs")
         refuses_full(it)
         eventually("the crashed job's log is there", lambda: "job | job has crashed" in app(it, "logs", "job"))

@@ -90,6 +90,8 @@ pub struct ServiceOutcomes {
     pub failed: Vec<String>,
     /// The jobs that have not ended, and the services that have only just started or recovered.
     pub undecided: Vec<String>,
+    /// They publish a port that has been out of service for long, while no other port works.
+    pub unreachable: Vec<String>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -9,7 +9,7 @@ use anyhow::{Context, Result, bail, ensure};
 use std::collections::{BTreeMap, BTreeSet};
 
 pub const KEY: &str = "x-synod";
-const KEYS: [&str; 16] = [
+const KEYS: [&str; 17] = [
     "adopt",
     "caches",
     "engine",
@@ -25,9 +25,11 @@ const KEYS: [&str; 16] = [
     "presets",
     "tls",
     "unsafe",
+    "variables",
     "volumes",
 ];
 const BACKWARD_COMPATIBLE: &str = "backward-compatible";
+const FIXED: &str = "fixed";
 /// Each platform's name here, and in dstack's `requirements`.
 const PLATFORMS: [(&str, &str); 3] = [
     ("tdx", "dstack-tdx"),
@@ -87,6 +89,8 @@ pub struct Settings {
     pub risks: BTreeSet<Risk>,
     /// The published ports on which guard ends TLS.
     pub tls: BTreeSet<u16>,
+    /// Whether the variables come only from the measured `.env`, and none from dstack.
+    pub has_fixed_variables: bool,
     pub volumes: BTreeMap<String, Storage>,
 }
 
@@ -132,11 +136,8 @@ impl Settings {
             "gateway-domain" => self.gateway_domain = Some(domain(text(value)?)?),
             "import" => self.import = list(value, "[uploads]", |it| Ok(it.to_owned()))?,
             "jobs" => self.jobs = list(value, "[migrate]", |it| Ok(it.to_owned()))?,
-            "migrations" => {
-                let is_known = synod_input::key(text(value)?) == BACKWARD_COMPATIBLE;
-                ensure!(is_known, "write {BACKWARD_COMPATIBLE}, or remove the key");
-                self.is_backward_compatible = true;
-            }
+            "migrations" => self.is_backward_compatible = only(value, BACKWARD_COMPATIBLE)?,
+            "variables" => self.has_fixed_variables = only(value, FIXED)?,
             "owner-access" => self.owner_access = access(text(value)?)?,
             "owner-key" => self.owner_key = Some(address(text(value)?)?),
             "own-tls" => self.own_tls = list(value, "[5432]", port)?,
@@ -177,6 +178,10 @@ impl Settings {
                 &self
                     .is_backward_compatible
                     .then(|| BACKWARD_COMPATIBLE.to_owned()),
+            ),
+            (
+                "variables",
+                &self.has_fixed_variables.then(|| FIXED.to_owned()),
             ),
             ("owner-access", &access.map(|it| it.name().to_owned())),
             ("owner-key", &self.owner_key.map(owner_access::address)),
@@ -271,6 +276,15 @@ fn list<T: Ord>(value: &Yaml, example: &str, read: fn(&str) -> Result<T>) -> Res
 fn port(typed: &str) -> Result<u16> {
     let advice = || format!("{typed} is not a port. Write the published ports, such as [5432]");
     typed.parse().with_context(advice)
+}
+
+/// Reads a setting that has only one value.
+fn only(value: &Yaml, word: &str) -> Result<bool> {
+    ensure!(
+        synod_input::key(text(value)?) == word,
+        "write {word}, or remove the key"
+    );
+    Ok(true)
 }
 
 fn access(typed: &str) -> Result<OwnerAccess> {

@@ -254,6 +254,7 @@ pub fn audited(text: &str, kms_id: &str) -> anyhow::Result<Vec<String>> {
     let choices = report.summary.iter().filter_map(|it| {
         let labels = [
             (application::UNSAFE, "x-synod"),
+            (application::ACCESS, application::ACCESS),
             (application::UNAUDITED, application::UNAUDITED),
         ];
         let (choice, label) = labels

@@ -216,7 +216,6 @@ impl Site<'_> {
             app.name
         );
         if steps.is_empty() {
-            application.draft.save_as_served(&folder)?;
             return summary::show_state(&application).await;
         }
         application.check_plan(&facts).await?;
@@ -235,6 +234,10 @@ impl Site<'_> {
         *wallet = payer.signer.map(|it| it.wallet);
         match applied {
             Ok(()) => summary::show_state(&application).await,
+            Err(why) if why.is::<Paused>() && version == Version::LastServed => Err(why.context(format!(
+                "To go on, run `synod deploy --revert {}`, because the compose file still has the failed version",
+                app.name
+            ))),
             Err(why) if why.is::<Paused>() => Err(why),
             Err(why) => match application.explain_failure(&why).await {
                 Ok(true) => Err(why.context(Revert)),

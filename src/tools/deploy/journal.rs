@@ -165,6 +165,9 @@ pub(super) struct Application {
     pub has_ever_served: bool,
     /// Whether its CVMs were stopped because it had left the file.
     pub is_removed: bool,
+    /// The compose hash of the version that last served.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub served_hash: Option<String>,
     /// Set from the start of an upgrade until a version serves.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub upgrade: Option<Upgrade>,

@@ -18,6 +18,7 @@ use synod_compose::paths::{DELIVERED, ROOT, VOLUMES};
 type Record = BTreeMap<String, String>;
 
 const FOLDER_STATE: &str = "folder";
+const BINARY_STATE: &str = "base64";
 /// The state of a path that no item can have, such as a socket or one below a link.
 const FOREIGN_STATE: &str = "foreign";
 
@@ -198,12 +199,44 @@ fn changes<'a>(
         // A folder returns if a service has removed it, because another service may mount it.
         let is_untouched = found.as_ref() == old || old == new && found.is_none();
         let replaces_folder = found.is_some_and(|it| it == FOLDER_STATE) && new.is_some();
-        if !is_untouched || replaces_folder {
+        if !is_untouched
+            || replaces_folder
+            || has_written_companion(folder, path, [before, wanted])?
+        {
             return Ok(None);
         }
         changes.insert(path);
     }
     Ok(Some(changes))
+}
+
+/// Whether a service has written a file on which this one may depend, as `app.db` does on `app.db-wal`. That is a file
+/// beside it whose name begins alike, or any file beside one that is not text.
+fn has_written_companion(folder: &Path, path: &str, records: [&Record; 2]) -> Result<bool> {
+    let stem = |name: &str| {
+        name.split(['.', '-'])
+            .find(|it| !it.is_empty())
+            .map(str::to_owned)
+    };
+    let (parent, name) = path.rsplit_once('/').unwrap_or(("", path));
+    let is_binary = records[0]
+        .get(path)
+        .is_some_and(|it| it.starts_with(BINARY_STATE));
+    for entry in fs::read_dir(place(folder, parent)).into_iter().flatten() {
+        let entry = entry?;
+        let other = entry.file_name().to_string_lossy().into_owned();
+        if other != name
+            && !entry.file_type()?.is_dir()
+            && (is_binary || stem(&other) == stem(name))
+        {
+            let other = Path::new(parent).join(other).display().to_string();
+            let found = found(folder, &other)?;
+            if found.is_none() || records.iter().all(|it| it.get(&other) != found.as_ref()) {
+                return Ok(true);
+            }
+        }
+    }
+    Ok(false)
 }
 
 fn place(root: &Path, path: &str) -> PathBuf {
@@ -216,7 +249,7 @@ fn state(content: &Content) -> String {
         Content::Folder => FOLDER_STATE.to_owned(),
         Content::Link(target) => format!("link {target}"),
         Content::Text(text) => format!("text {}", files::hash(text)),
-        Content::Base64(text) => format!("base64 {}", files::hash(text)),
+        Content::Base64(text) => format!("{BINARY_STATE} {}", files::hash(text)),
     }
 }
 
@@ -399,5 +432,32 @@ mod tests {
         .unwrap();
         assert_eq!(site.read(["stale", "file-a/b"]), ["none", "2"]);
         assert_eq!(fs::read(site.path("file-c")).unwrap(), [0xff]);
+    }
+}
+
+#[test]
+fn a_database_is_not_changed_beside_a_log_that_a_service_has_written() {
+    let folder = tempfile::tempdir().unwrap();
+    let record = |files: &[(&str, &[u8])]| {
+        let entry = |(name, bytes): &(&str, &[u8])| {
+            (name.to_string(), state(&Content::of_file(bytes.to_vec())))
+        };
+        Record::from_iter(files.iter().map(entry))
+    };
+    let (db, page) = (("app.db", &b"\xff1"[..]), ("index.html", &b"1"[..]));
+    for (name, bytes) in [db, page, ("app.db-wal", b"commits")] {
+        fs::write(folder.path().join(name), bytes).unwrap();
+    }
+    for (wanted, is_applied) in [
+        (record(&[("app.db", b"\xff2"), page]), false),
+        (record(&[page]), false),
+        (record(&[db, page, ("app.db-journal", b"")]), false),
+        (record(&[db, ("index.html", b"2")]), true),
+    ] {
+        let before = record(&[db, page]);
+        assert_eq!(
+            changes(folder.path(), &before, &wanted).unwrap().is_some(),
+            is_applied
+        );
     }
 }

@@ -11,6 +11,8 @@ use synod_compose::dependencies::{Condition, Dependencies};
 const STABLE: Duration = Duration::from_secs(10);
 /// A service may crash for this long, for example while its database starts.
 const FAULTS_MAX: Duration = Duration::from_secs(30);
+/// The runner repeats an awaited job that has failed, so even an exit is not final at once.
+const EXITED_MAX: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Copy)]
 struct History {
@@ -59,10 +61,14 @@ impl Outcomes {
             }
             let is_stable = now >= history.disturbed_at + STABLE;
             history.faulty_since.take_if(|_| is_stable);
-            let keeps_failing = history
+            let limit = match container.life {
+                Life::Failed(_) => EXITED_MAX,
+                _ => FAULTS_MAX,
+            };
+            if history
                 .faulty_since
-                .is_some_and(|it| history.disturbed_at >= it + FAULTS_MAX);
-            if keeps_failing || matches!(container.life, Life::Failed(_)) {
+                .is_some_and(|it| history.disturbed_at >= it + limit)
+            {
                 failed.insert(name.clone());
             } else if !is_stable || self.jobs.contains(name) {
                 undecided.insert(name.clone());
@@ -74,6 +80,7 @@ impl Outcomes {
         ServiceOutcomes {
             failed: Vec::from_iter(failed),
             undecided: Vec::from_iter(undecided),
+            unreachable: Vec::new(),
         }
     }
 }
@@ -95,7 +102,8 @@ fn a_job_must_end_and_a_service_may_crash_for_a_while() {
         (40, Completed, Restarting, "", "worker"),
         (65, Completed, Restarting, "", "worker"),
         (70, Completed, Restarting, "worker", ""),
-        (71, Failed(1), Running(Passing), "job worker", ""),
+        (71, Failed(1), Running(Passing), "worker", "job"),
+        (81, Failed(1), Running(Passing), "job", ""),
     ] {
         let containers = [("job", job), ("worker", worker)]
             .map(|(name, life)| Container::example(name, life, &[]));

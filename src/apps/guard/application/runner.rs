@@ -23,7 +23,7 @@ use std::time::{Duration, SystemTime};
 use synod_compose::dependencies::Dependencies;
 use synod_compose::paths::{DIR, LOCAL};
 use synod_compose::settings::Storage;
-use synod_compose::{Application, Database, Port, engine_file};
+use synod_compose::{Application, Database, OwnerAccess, Port, engine_file};
 use tokio::process::Command;
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
@@ -181,9 +181,11 @@ async fn first_start(
         }
     }
     if state == FirstStart::Interrupted {
-        compose
-            .run(&["logs", "--no-color", "--tail=20", service])
-            .await?;
+        if shows_output(application) {
+            compose
+                .run(&["logs", "--no-color", "--tail=20", service])
+                .await?;
+        }
         let reason = format!(
             "{service} has failed to create its database. Check its variables, and that the quota has room"
         );
@@ -268,7 +270,7 @@ async fn supervise(
                 .await,
         });
         report.publish()?;
-        if starting.is_empty() {
+        if starting.is_empty() && shows_output(application) {
             logs.resume(compose, now)?;
         }
         let is_busy = report.readiness != Readiness::Up || !starting.is_empty();
@@ -305,6 +307,11 @@ fn start_command(
         }
         _ => compose.command(&["up", "--detach", "--no-recreate", "--no-deps", service]),
     }
+}
+
+/// The guest's engine stores guard's output, and a later upgrade could make that public.
+fn shows_output(application: &Application) -> bool {
+    application.settings.owner_access >= OwnerAccess::Logs
 }
 
 /// Copies the services' output to guard's. Docker Compose follows only the containers that run when it begins, so it

@@ -16,11 +16,15 @@ use std::convert::Infallible;
 use std::fs::File;
 use std::net::Ipv4Addr;
 use std::os::fd::AsFd;
+use std::time::Duration;
 use synod_compose::Application;
 use synod_session::files::{Place, Storage, open_local};
 use synod_session::{Frame, Incoming, Location, Outgoing, Request, Session, on_thread, read_frame};
 use tokio::net::{TcpStream, UnixListener, UnixStream};
 use tokio::sync::{Mutex, watch};
+
+/// How long the owner gets to receive an error, before the runner ends.
+const ANSWER_TIME: Duration = Duration::from_secs(1);
 
 #[derive(Clone, PartialEq, Eq)]
 enum Stage {
@@ -28,6 +32,8 @@ enum Stage {
     Creating,
     /// This new volume waits for its first files.
     Importing(String),
+    /// That volume may have a part of its files.
+    ImportFailed,
     Ready,
 }
 
@@ -59,10 +65,14 @@ impl<'a> Sessions<'a> {
     pub(super) async fn await_import(&self, volume: &str) -> Result<()> {
         self.stage.send_replace(Stage::Importing(volume.to_owned()));
         Report::starting(synod_session::awaiting_import(volume)).publish()?;
-        self.stage
-            .subscribe()
-            .wait_for(|it| *it == Stage::Creating)
+        let mut stage = self.stage.subscribe();
+        stage
+            .wait_for(|it| !matches!(it, Stage::Importing(_)))
             .await?;
+        if *stage.borrow() == Stage::ImportFailed {
+            tokio::time::sleep(ANSWER_TIME).await;
+            bail!("the import of the volume {volume} has failed. The next start empties it again");
+        }
         Ok(())
     }
 
@@ -169,11 +179,19 @@ impl<'a> Sessions<'a> {
         let target =
             on_thread(move || Place::target(&open_local, &folders.path(&name), b".")).await?;
         session.outgoing.send(Frame::Accepted).await?;
-        receive(target, session.incoming).await?;
-        let folders = self.folders.clone();
-        on_thread(move || Ok(folders.finish(&volume)?)).await?;
-        self.stage.send_replace(Stage::Creating);
-        Ok(())
+        let (folders, mut result) = (
+            self.folders.clone(),
+            receive(target, session.incoming).await,
+        );
+        if result.is_ok() {
+            result = on_thread(move || Ok(folders.finish(&volume)?)).await;
+        }
+        self.stage.send_replace(if result.is_ok() {
+            Stage::Creating
+        } else {
+            Stage::ImportFailed
+        });
+        result
     }
 }
 

@@ -10,6 +10,7 @@ use super::report::Report;
 use crate::copy::status::Readiness;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
+use synod_api::types::ServiceOutcomes;
 use synod_compose::dependencies::Dependencies;
 use synod_compose::{Application, Port};
 
@@ -18,6 +19,8 @@ pub(super) const STARTING: &str = "starting the services";
 const FAILURE_MAX: Duration = Duration::from_secs(180);
 /// For this long after its start, a service may not listen yet, and PostgreSQL may not have written its status.
 const EARLY: Duration = Duration::from_secs(30);
+/// A service that has not listened for this long fails an upgrade. It may migrate its data first.
+const SILENT_MAX: Duration = Duration::from_secs(300);
 
 /// What PostgreSQL's lock file says. The server listens during its crash recovery, but refuses every login.
 #[derive(Clone, Copy)]
@@ -282,6 +285,7 @@ impl<'a> Watch<'a> {
                     .map(|it| it.observe(seen, &self.history)),
             ),
         };
+        let unreachable = self.unreachable(&states, seen.now);
         states.sort();
         let (works, elapsed) = (states.contains(&State::Works), seen.now - self.last_at);
         let has_failed = match states.last() {
@@ -323,8 +327,28 @@ impl<'a> Watch<'a> {
             readiness,
             ports,
             conditions: Vec::from_iter(conditions),
-            services: self.outcomes.observe(containers, seen.now),
+            services: ServiceOutcomes {
+                unreachable,
+                ..self.outcomes.observe(containers, seen.now)
+            },
         }
+    }
+
+    /// `states` are in the order of the fronts.
+    fn unreachable(&self, states: &[State], now: Duration) -> Vec<String> {
+        let is_late = |name: &str| {
+            self.history
+                .started_at
+                .get(name)
+                .is_some_and(|it| now >= *it + SILENT_MAX)
+        };
+        let is_unreachable = |(front, state): &(&Front<'_>, &State)| match state {
+            State::Silent(_) => is_late(front.service) && !states.contains(&State::Works),
+            State::Failed(_) => self.failed_for >= EARLY,
+            State::Idle | State::Works | State::Starting(_) | State::Recovering(_) => false,
+        };
+        let found = self.fronts.iter().zip(states).filter(is_unreachable);
+        found.map(|it| it.0.service.to_owned()).collect()
     }
 
     /// Services that run but have never worked would fail on the standby too, and each failover interrupts them.

@@ -16,8 +16,8 @@ mod variables;
 mod whole;
 
 pub use databases::programs;
+pub(super) use review::{ACCESS, UNAUDITED, UNSAFE};
 pub use review::{Review, Severity};
-pub(super) use review::{UNAUDITED, UNSAFE};
 pub use synod_compose::{Yaml, syntax};
 pub use variables::reveals_secret;
 

@@ -73,11 +73,11 @@ pub(super) fn text(report: &Report<'_>) -> String {
         );
     }
     for weakness in &report.weaknesses {
-        fact(
-            &mut out,
-            "weakness",
-            &synod_command::output::plain(weakness),
-        );
+        let access = weakness
+            .strip_prefix("owner-access: ")
+            .map(|it| ("owner", it));
+        let (label, text) = access.unwrap_or(("weakness", weakness));
+        fact(&mut out, label, &synod_command::output::plain(text));
     }
     if let Some(warning) = &report.image_warning {
         fact(&mut out, "WARNING", warning);

@@ -341,7 +341,13 @@ impl Application<'_> {
                 .find(|(_, it)| it.as_ref().is_ok_and(|it| it.state == CopyState::Serving));
             let (name, _) = serving.context("no copy serves")?;
             let (status, app_ca) = address.status(name).await?;
-            it.check_services(&status).map(|()| app_ca)
+            ensure!(status.state == CopyState::Serving, "no copy serves");
+            if status.compose_hash == it.release.hash.to_string() {
+                it.check_copy(name, &status, 0)?;
+                it.check_services(&status)?;
+                it.record_as_served()?;
+            }
+            Ok(app_ca)
         };
         let served = self.wait(is_served).await;
         // The owner must see what every copy offers before choosing.
@@ -351,8 +357,6 @@ impl Application<'_> {
             warn(&format!("warning: {}", told(&why)));
         }
         let app_ca = served?;
-        self.record().upgrade = None;
-        self.draft.save_as_served(self.folder)?;
         let has_retired = self.address()?.copies.len() > self.spec.nodes.len();
         (self.record().has_served, self.record().has_ever_served) = (!has_retired, true);
         let mut address = self.address()?;
@@ -390,6 +394,12 @@ impl Application<'_> {
             )
         };
         let status = self.before_stop(&cvm).await.with_context(advice)?;
+        let is_old =
+            |it: &&CopyStatus| it.is_mounted && it.compose_hash != self.release.hash.to_string();
+        if let Some(status) = status.as_ref().filter(is_old) {
+            self.begin_upgrade().await?;
+            self.snapshot_before_stop(name, status).await?;
+        }
         let stopped = self.provider.stop(&cvm, app);
         // `--absent` refuses a copy that has the volume mounted.
         stopped.with_context(|| match status.is_some_and(|it| it.is_mounted) {

@@ -1,8 +1,10 @@
 //! Notices that a version does not come up, and shows why.
 
 use crate::address::{AppAddress, log_line};
+use crate::journal::Upgrade;
 use anyhow::Result;
-use synod_api::types::CopyStatus;
+use std::collections::BTreeSet;
+use synod_api::types::{CopyState, CopyStatus};
 use synod_chain::Wallet;
 use synod_command::output::{plain, warn};
 use synod_session::{Frame, GUARD_HAS_FAILED, Request, Selection};
@@ -20,34 +22,51 @@ pub(super) struct Failure {
 }
 
 impl Failure {
-    /// `counts` selects among the failed services. `starts` is the number of runs of guard that have been seen.
+    /// `upgrade` is the one that is under way. `starts` is the number of runs of guard that have been seen.
     pub(super) fn of(
         copy: &str,
         status: &CopyStatus,
-        counts: impl Fn(&String) -> bool,
+        upgrade: Option<&Upgrade>,
         starts: usize,
     ) -> Option<Self> {
-        let mut services = status.services.failed.clone();
-        services.retain(counts);
-        // One failure of guard may be that of the network.
-        let guard_fails = starts > 2 && status.details.iter().any(|it| it == GUARD_HAS_FAILED);
-        (guard_fails || !services.is_empty()).then(|| Self {
+        let (found, is_ready) = (&status.services, status.state.is_ready());
+        // Without an upgrade, a failed service matters only if the copy names it as the reason for not serving.
+        let first_word = status.details.first().and_then(|it| it.split(' ').next());
+        let counts = |name: &&String| {
+            !is_ready && first_word == Some(name)
+                || upgrade.is_some_and(|it| !it.failed.contains(name))
+        };
+        let unreachable = found.unreachable.iter().filter(|_| upgrade.is_some());
+        let services = BTreeSet::from_iter(
+            found
+                .failed
+                .iter()
+                .filter(counts)
+                .chain(unreachable)
+                .cloned(),
+        );
+        // One restart of guard may be due to the network.
+        let keeps_exiting = starts > 2
+            && status.state == CopyState::Starting
+            && (status.details.iter().any(|it| it == GUARD_HAS_FAILED)
+                || upgrade.is_some() && status.is_mounted);
+        let services = Vec::from_iter(services);
+        (keeps_exiting || !services.is_empty()).then(|| Self {
             copy: copy.to_owned(),
             reason: match status.details.join(". ") {
-                details if details.is_empty() => {
-                    format!("{} keeps failing", services.join(" and "))
-                }
-                details => details,
+                details if !details.is_empty() => details,
+                _ if services.is_empty() => "its guard keeps exiting".to_owned(),
+                _ => format!("{} keeps failing", services.join(" and ")),
             },
             services,
         })
     }
 
-    /// A copy that has not come up in time.
-    pub(super) fn of_slow(copy: &str) -> Self {
+    /// A failure whose cause is in guard's own log.
+    pub(super) fn of_guard(copy: &str, reason: String) -> Self {
         Self {
             copy: copy.to_owned(),
-            reason: String::new(),
+            reason,
             services: Vec::new(),
         }
     }
@@ -93,5 +112,30 @@ impl Failure {
             warn(&log_line(&line));
         }
         Ok(())
+    }
+}
+
+#[test]
+fn only_an_upgrade_is_failed_by_a_side_service_and_only_by_one_that_worked() {
+    let upgrade = |failed: &[&str]| Upgrade {
+        failed: failed.iter().map(|it| it.to_string()).collect(),
+        ..Upgrade::default()
+    };
+    for (state, upgrade, fails) in [
+        (CopyState::Serving, None, false),
+        (CopyState::Starting, None, true),
+        (CopyState::Serving, Some(upgrade(&[])), true),
+        (CopyState::Serving, Some(upgrade(&["job"])), false),
+    ] {
+        let mut status = CopyStatus {
+            state,
+            details: vec!["job has exited with code 1".to_owned()],
+            ..CopyStatus::default()
+        };
+        status.services.failed.push("job".to_owned());
+        assert_eq!(
+            Failure::of("a", &status, upgrade.as_ref(), 1).is_some(),
+            fails
+        );
     }
 }

@@ -1,9 +1,10 @@
 //! Sends the first files of the volumes under `import` in x-synod.
 
+use super::failure::Failure;
 use super::state::Application;
 use crate::transfer;
 use crate::wait::Paused;
-use anyhow::{Context, Result, bail};
+use anyhow::{Result, bail};
 use synod_api::types::CopyStatus;
 use synod_command::say;
 use synod_session::files::{Place, open_local};
@@ -48,6 +49,8 @@ impl Application<'_> {
             .open(copy, &Request::Import(volume.clone()), wallet)
             .await?;
         let sent = transfer::upload(session, source).await;
-        sent.with_context(|| format!("cannot import {}", folder.display()))
+        let failure =
+            |why| Failure::of_guard(copy, format!("cannot import {}: {why:#}", folder.display()));
+        Ok(sent.map_err(failure)?)
     }
 }

@@ -9,7 +9,7 @@ use crate::protect::deployed::{self, Input};
 use crate::protect::ingress::Domains;
 use crate::release::{self, Release};
 use crate::{Published, following, secrets};
-use anyhow::{Context, Result, anyhow};
+use anyhow::{Context, Result, anyhow, ensure};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
@@ -213,16 +213,17 @@ impl Draft {
         folder.write(SERVED, &serde_json::to_string(&served)?)
     }
 
-    /// The version that last served, with today's nodes. `None` if the folder has no record of one.
+    /// The version that last served, with today's nodes. It fails if that version can no longer run.
     pub(super) fn served(
         site: &Site<'_>,
         app: &App,
         folder: &Folder,
         cluster: &Published,
-    ) -> Result<Option<Self>> {
-        let Some(text) = folder.read(SERVED)? else {
-            return Ok(None);
-        };
+    ) -> Result<Self> {
+        const ADVICE: &str = "Put the old compose file back, and deploy that";
+        let text = folder
+            .read(SERVED)?
+            .with_context(|| format!("No earlier version is recorded. {ADVICE}"))?;
         let damaged = || {
             format!(
                 "{} is damaged. Delete it",
@@ -236,7 +237,17 @@ impl Draft {
             .and_modify(|it| *it = cluster.urls().join(","));
         let outer = Yaml::parse(&served.yaml).with_context(damaged)?;
         let guard = Client::read(Kind::Guard, outer.get("services").get(outer::SERVICE))?;
-        Ok(Some(Self {
+        let bucket = Bucket::load(site, app)?;
+        ensure!(
+            served.kms_id == hex::encode(site.kms_id(app))
+                && guard.value("bucket") == bucket.as_ref().map(|it| it.url.as_str()),
+            "The earlier version has another KMS root or bucket. {ADVICE}"
+        );
+        // The earlier key may have been revoked.
+        for (name, value) in bucket.iter().flat_map(Bucket::variables) {
+            served.variables.entry(name).and_modify(|it| *it = value);
+        }
+        Ok(Self {
             application: Application::parse(guard.value("compose").with_context(damaged)?)?,
             release: Release {
                 contract: Address::default(),
@@ -247,12 +258,16 @@ impl Draft {
                 warnings: Vec::new(),
                 phala_nonce: None,
             },
-            bucket: Bucket::load(site, app)?,
+            bucket,
             summary: served.summary,
             domains: served.domains,
             imports: BTreeMap::new(),
             variables: served.variables,
-        }))
+        })
+    }
+
+    pub(super) fn has_secret_of(&self, other: &Self) -> bool {
+        self.variables.get(SECRET_VARIABLE) == other.variables.get(SECRET_VARIABLE)
     }
 
     /// Whether both have the same image of Synod, which their installers name.

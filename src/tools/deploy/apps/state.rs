@@ -92,9 +92,7 @@ impl<'a> Application<'a> {
         }
         let draft = match version {
             Version::OfFile => Draft::new(site, app, spec, folder, cluster)?,
-            Version::LastServed => Draft::served(site, app, folder, cluster)?.context(
-                "no earlier version is recorded. Put the old compose file back, and deploy that",
-            )?,
+            Version::LastServed => Draft::served(site, app, folder, cluster)?,
         };
         Ok(Self {
             provider: Provider::open(spec, folder, &journal)?,

@@ -47,7 +47,11 @@ impl Application<'_> {
         copy: &str,
         status: &CopyStatus,
     ) -> Result<()> {
-        let is_untouched = self.record().upgrade.as_ref().is_some_and(|it| !it.has_run);
+        let record = self.record();
+        // The old version may serve again after a restore, without a run of this command.
+        let is_back = status.state == CopyState::Serving
+            && record.served_hash.as_ref() == Some(&status.compose_hash);
+        let is_untouched = is_back || record.upgrade.as_ref().is_some_and(|it| !it.has_run);
         let has_changed = status.compose_hash != self.release.hash.to_string();
         if is_untouched
             && has_changed
@@ -128,19 +132,8 @@ impl Application<'_> {
             upgrade.has_run = true;
             self.save()?;
         }
-        // Without an upgrade, a failed service matters only if the copy names it as the reason for not serving.
-        let is_reason = |name: &String| {
-            status
-                .details
-                .first()
-                .is_some_and(|it| it.split(' ').next() == Some(name))
-        };
-        let before = self.record().upgrade.as_ref().map(|it| &it.failed);
-        let counts = |name: &String| {
-            !status.state.is_ready() && is_reason(name)
-                || before.is_some_and(|it| !it.contains(name))
-        };
-        Failure::of(copy, status, counts, starts).map_or(Ok(()), |it| Err(it.into()))
+        let failure = Failure::of(copy, status, self.record().upgrade.as_ref(), starts);
+        failure.map_or(Ok(()), |it| Err(it.into()))
     }
 
     /// Fails while the serving copy has not shown that an upgrade has worked.
@@ -156,17 +149,23 @@ impl Application<'_> {
         Ok(())
     }
 
+    /// Ends an upgrade, and makes this version the one to which a later one can go back.
+    pub(super) fn record_as_served(&mut self) -> Result<()> {
+        self.draft.save_as_served(self.folder)?;
+        self.record().served_hash = Some(self.release.hash.to_string());
+        self.record().upgrade = None;
+        self.save()
+    }
+
     /// Shows why the copies have not come up, and the ways back. Returns whether to go back now, on the present data. It
     /// never restores a snapshot, because a host can force the failure.
     pub(super) async fn explain_failure(&mut self, why: &anyhow::Error) -> Result<bool> {
         let (address, name) = (self.address()?, &self.app.name);
         let statuses = address.statuses().await;
         let is_slow =
-            |it: &Result<CopyStatus>| it.as_ref().is_ok_and(|it| it.state == CopyState::Starting);
-        let slow = statuses
-            .iter()
-            .find(|it| is_slow(it.1))
-            .map(|it| Failure::of_slow(it.0));
+            |it: &CopyStatus| [CopyState::Starting, CopyState::Unhealthy].contains(&it.state);
+        let slow = statuses.iter().find(|it| it.1.as_ref().is_ok_and(is_slow));
+        let slow = slow.map(|it| Failure::of_guard(it.0, String::new()));
         let Some(failure) = why.downcast_ref().or(slow.as_ref()) else {
             return Ok(false);
         };
@@ -176,27 +175,23 @@ impl Application<'_> {
         let Some(upgrade) = self.record().upgrade.clone() else {
             return Ok(false);
         };
-        let Some(old) = Draft::served(self.site, self.app, self.folder, self.cluster)? else {
-            warn("The old version is still allowed. To go back, deploy the old compose file.");
+        let reason = plain(&why.root_cause().to_string());
+        warn(&format!("\nThe upgrade of {name} has failed: {reason}"));
+        let old = Draft::served(self.site, self.app, self.folder, self.cluster);
+        self.show_ways_back(&upgrade, old.as_ref());
+        let (Ok(old), Version::OfFile) = (old, self.version) else {
             return Ok(false);
         };
-        warn(&format!(
-            "\nThe upgrade of {name} has failed: {}",
-            plain(&why.root_cause().to_string())
-        ));
-        self.show_ways_back(&upgrade, &old);
-        let is_safe =
-            self.draft.application.settings.is_backward_compatible && self.draft.has_guard_of(&old);
-        Ok(match (self.version, self.site.options.never_asks) {
-            (Version::LastServed, _) => false,
-            (Version::OfFile, true) => is_safe,
-            (Version::OfFile, false) => {
-                confirmed("Run the old version on the present data now?", false).is_ok()
+        Ok(match self.site.options.never_asks {
+            true => {
+                let is_compatible = self.draft.application.settings.is_backward_compatible;
+                is_compatible && self.draft.has_guard_of(&old) && self.draft.has_secret_of(&old)
             }
+            false => confirmed("Run the old version on the present data now?", false).is_ok(),
         })
     }
 
-    fn show_ways_back(&self, upgrade: &Upgrade, old: &Draft) {
+    fn show_ways_back(&self, upgrade: &Upgrade, old: Result<&Draft, &anyhow::Error>) {
         let (name, dir) = (&self.app.name, self.site.folder.path.display());
         if self.version == Version::OfFile {
             let cost = match upgrade.has_run {
@@ -205,18 +200,24 @@ impl Application<'_> {
                 }
                 false => "The new version has not been given the data.",
             };
+            let way = old.map_or_else(told, |_| format!("synod deploy --revert {name}"));
             warn(&format!(
-                "- The old version on the present data. {cost}\n    synod deploy --revert {name}"
+                "- The old version on the present data. {cost}\n    {way}"
             ));
         }
-        if !self.draft.has_guard_of(old) {
+        if old.is_ok_and(|it| !self.draft.has_guard_of(it)) {
             warn(
                 "  Synod's image has changed too, and the old one may refuse a volume that the new one has written.",
             );
         }
+        if old.is_ok_and(|it| !self.draft.has_secret_of(it)) {
+            warn(
+                "  This also accepts the earlier variables-secret again, which you have replaced.",
+            );
+        }
         match upgrade.snapshot.filter(|_| upgrade.has_run) {
             Some((number, time_s)) => warn(&format!(
-                "- The old version on volume snapshot {number}. It undoes every write since {}. After --revert, run:\n    \
+                "- The old version on volume snapshot {number}. It undoes every write since {}. Go back first, and run:\n    \
                  synod app restore {name} {number} --deployment {dir}",
                 utc(time_s)
             )),

@@ -19,7 +19,7 @@ use synod_compose::files::{self, Content, Files};
 use synod_compose::presets::REDIS;
 use synod_compose::settings::{KEY, Settings, Storage};
 use synod_compose::syntax::{Mount, Source};
-use synod_compose::{Application, Risk, Yaml, paths, ports};
+use synod_compose::{Application, OwnerAccess, Risk, Yaml, paths, ports};
 
 /// The release that Docker maintains. `docs/hardware.md` lists what it needs from the guest's kernel.
 const ENGINE: &str = "docker:29-dind";
@@ -113,14 +113,17 @@ pub(super) fn protect(mut file: Yaml, plan: &Plan<'_>, notes: &mut Notes) -> Res
     }
     let published = defaults::apply(&mut file, &values, notes);
     if plan.clients == Clients::Local {
-        // A trial has no owner who could send files.
+        // A trial has no owner who could send files, and shows the services' output.
         settings.import.clear();
+        settings.owner_access = settings.owner_access.max(OwnerAccess::Logs);
     }
     let mut local = Local::new(plan.folder, plan.secret);
     let imports = local::name_imports(&mut settings.import, plan.folder);
     local.imports.clone_from(&imports);
     let files = collect(&mut file, local, &values, &settings, plan, notes)?;
     settings.files = files.hashes()?;
+    settings.has_fixed_variables |=
+        plan.variables.is_some() && !synod_compose::variables::used(&file).is_empty();
     let mut packed = notes.check("files", files.pack()).unwrap_or_default();
     packed.extend(environment::registry_login(&values, &files, notes));
     let (outer, application) = wrap(file, settings, &files, earlier, plan, notes)?;

@@ -12,6 +12,8 @@ use synod_compose::settings::Settings;
 pub(crate) const UNSAFE: &str = "UNSAFE";
 /// The label of what the owner supplies in private, and could be code.
 pub(crate) const UNAUDITED: &str = "unaudited";
+/// The label of the lines about what an application's owner can do.
+pub(crate) const ACCESS: &str = "owner-access";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Severity {

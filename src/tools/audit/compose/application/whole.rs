@@ -2,12 +2,12 @@
 
 use super::client::{Client, Flags};
 use super::layout::{self, INSTALLER};
-use super::review::{Review, UNAUDITED};
+use super::review::{ACCESS, Review, UNAUDITED};
 use super::{authentication, containers, isolation, outer, variables};
 use anyhow::{Result, ensure};
 use std::collections::BTreeSet;
 use synod_attest::variables::HASHES_OPTION;
-use synod_compose::settings::{Settings, Storage};
+use synod_compose::settings::Storage;
 use synod_compose::syntax::{self, Mount, Source};
 use synod_compose::variables::GATEWAY_DOMAIN;
 use synod_compose::{Application, Database, Risk, Yaml, files, paths};
@@ -175,8 +175,24 @@ fn summarise_files(application: &Application, review: &mut Review) {
     }
 }
 
-fn summarise_owner(settings: &Settings, review: &mut Review) {
-    review.say("owner", settings.owner_access.describe(settings.owner_key));
+fn summarise_owner(application: &Application, review: &mut Review) {
+    let settings = &application.settings;
+    review.say(ACCESS, settings.owner_access.describe(settings.owner_key));
+    let is_open = |it: &&String| !settings.has_fixed_variables || *it == GATEWAY_DOMAIN;
+    let open = Vec::from_iter(
+        application
+            .variables
+            .iter()
+            .filter(is_open)
+            .map(String::as_str),
+    );
+    if !open.is_empty() {
+        let names = open.join(", ");
+        review.say(
+            ACCESS,
+            format!("the owner can change these variables without an upgrade: {names}"),
+        );
+    }
     for name in &settings.import {
         review.say(
             "imports",
@@ -247,7 +263,7 @@ fn summarise(application: &Application, review: &mut Review) {
             ),
         );
     }
-    summarise_owner(&application.settings, review);
+    summarise_owner(application, review);
     review.say(
         "platforms",
         Vec::from_iter(application.settings.platforms.iter().copied()).join(", "),
