@@ -22,7 +22,7 @@ SERVICES = """services:
     command: [sh, -c, "echo $$LINE; python -m http.server 8001 -d /data & exec python -m http.server 8000 -d /data"]
     environment: { LINE: LINE_TEXT }
     ports: ["8000:8000"]
-    volumes: ["data:/data"]
+    volumes: ["data:/data", "./setting.txt:/etc/setting.txt"]
   job:
     image: python:3.13-slim
     entrypoint: [sh, -c, "echo job has crashed >&2; exit 3"]
@@ -36,7 +36,7 @@ PEAK_MIB_MAX = 100
 
 def deploy(it, access, line="hello"):
     settings = f"x-synod: {{ owner-access: {access}, owner-key: '{simulated.OWNER}' }}\n" if access else ""
-    it.write({"compose.yaml": SERVICES.replace("LINE_TEXT", line) + settings})
+    it.write({"setting.txt": "mine", "compose.yaml": SERVICES.replace("LINE_TEXT", line) + settings})
     return it.deploy()
 
 
@@ -111,6 +111,8 @@ def files(it):
     assert not app(it, "cp", "photos", "web:/data")
     assert not app(it, "cp", "photos/inner/c.txt", "job:/shared/while-down.txt")
     assert "no protected volume" in app(it, "cp", "photos/inner/c.txt", "web:/tmp/")
+    assert "is a mount" in app(it, "cp", "photos/inner/c.txt", "web:/etc/setting.txt", code=1)
+    assert "/etc/setting.txt" in app(it, "exec", "web", "cat", "/proc/mounts")
     # A service's link leads to its own root, and not to guard's.
     app(it, "exec", "web", "--", "ln", "-s", "/run/synod", "/data/link")
     for service, path in (("web", "/data"), ("job", "/shared")):

@@ -184,6 +184,16 @@ impl Sender<'_, '_> {
     }
 }
 
+fn is_mount_point(folder: BorrowedFd<'_>, name: &OsStr) -> bool {
+    let found = fs::statx(
+        folder,
+        name,
+        AtFlags::SYMLINK_NOFOLLOW,
+        fs::StatxFlags::empty(),
+    );
+    found.is_ok_and(|it| it.stx_attributes.contains(fs::StatxAttributes::MOUNT_ROOT))
+}
+
 struct Receiver<'a, 'b> {
     incoming: &'a mut Incoming,
     storage: Storage,
@@ -205,6 +215,11 @@ impl Receiver<'_, '_> {
         let draft = OsString::from(format!(".synod-partial-{:016x}", OsRng.next_u64()));
         let written = match frame {
             Frame::Folder(metadata) => return self.folder(folder, name, &metadata, depth),
+            // A rename from outside the container would remove the mount, and the service would write beside its volume.
+            _ if is_mount_point(folder, name) => bail!(
+                "{} is a mount, so it cannot be replaced. Change it on your machine and deploy, or use `synod app exec`",
+                name.display()
+            ),
             Frame::File(metadata) => self.file(folder, &draft, &metadata),
             Frame::Link(_, target) => Ok(fs::symlinkat(target, folder, &draft)?),
             _ => bail!("an unexpected message is in the copy"),

@@ -11,7 +11,7 @@ use tokio::time::timeout;
 const QUEUE_LEN: usize = 8;
 const PING_INTERVAL: Duration = Duration::from_secs(15);
 const SILENCE_MAX: Duration = Duration::from_secs(60);
-const BROKEN: &str = "the connection has ended before the work was confirmed";
+const BROKEN: &str = "the connection has ended early";
 
 pub struct Session {
     pub incoming: Incoming,

@@ -54,7 +54,9 @@ const CLIENT_FILES: [&str; 5] = [
 
 /// Marks a failed upgrade that is to be taken back.
 #[derive(Debug, thiserror::Error)]
-#[error("the old version serves again, but the compose file still has the new one")]
+#[error(
+    "the upgrade has failed, and the old version serves again. Correct your files before the next run"
+)]
 struct Revert;
 
 impl Site<'_> {
@@ -124,7 +126,11 @@ impl Site<'_> {
         if let Some(name) = &self.options.revert {
             let app = apps.iter().find(|it| it.name == *name);
             let app = app.with_context(|| format!("--revert: the file has no [app.{name}]"))?;
-            return Box::pin(self.deploy(app, &cluster, &mut wallet, Version::LastServed)).await;
+            Box::pin(self.deploy(app, &cluster, &mut wallet, Version::LastServed)).await?;
+            say!(
+                "Your files may still have the failed version. To undo its writes too, see: synod app snapshots {name}"
+            );
+            return Ok(());
         }
         let mut failures = Vec::new();
         for app in apps {
@@ -240,7 +246,7 @@ impl Site<'_> {
             ))),
             Err(why) if why.is::<Paused>() => Err(why),
             Err(why) => match application.explain_failure(&why).await {
-                Ok(true) => Err(why.context(Revert)),
+                Ok(true) => Err(Revert.into()),
                 Ok(false) | Err(_) => Err(why),
             },
         }

@@ -19,7 +19,7 @@ use std::convert::Infallible;
 use std::path::Path;
 use std::pin::pin;
 use std::process::Stdio;
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 use synod_compose::dependencies::Dependencies;
 use synod_compose::paths::{DIR, LOCAL};
 use synod_compose::settings::Storage;
@@ -237,9 +237,9 @@ async fn supervise(
     let (mut starts, mut starting) = (Starts::new(&dependencies), JoinSet::new());
     let mut watch = Watch::new(application, &dependencies);
     let (mut logs, mut probes, mut late_read) = (Logs::default(), Probes::default(), None);
-    // The sum of the pauses, so that a freeze counts for nothing.
     let mut now = Duration::ZERO;
     while !watch.gives_up() {
+        let began = Instant::now();
         while let Some(ended) = starting.try_join_next() {
             let (service, has_started): (String, Result<bool>) = ended?;
             starts.ended(&service, has_started?, now);
@@ -280,7 +280,8 @@ async fn supervise(
             POLL
         };
         sleep(pause).await;
-        now += pause;
+        // A freeze counts for next to nothing.
+        now += began.elapsed().min(pause + POLL);
     }
     Err(anyhow!(
         "no service has worked for minutes, so this copy makes way for a standby"

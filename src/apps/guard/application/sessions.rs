@@ -118,7 +118,11 @@ impl<'a> Sessions<'a> {
             Request::Download(from) => self.download(&from, session.outgoing).await?,
             Request::Import(volume) => self.import(volume, session).await?,
             Request::Connect(service, port) => {
-                let mut stream = connect(service, port).await?;
+                let published = self.application.ports.iter().find(|it| it.public == port);
+                let mut stream = match published.filter(|_| service.is_none()) {
+                    Some(it) => connect(Some(it.service.clone()), it.target).await?,
+                    None => connect(service, port).await?,
+                };
                 session.outgoing.send(Frame::Accepted).await?;
                 return session.tunnel(&mut stream).await.map(|()| 0);
             }

@@ -64,6 +64,10 @@ pub(super) async fn import(args: &ArgMatches) -> Result<()> {
 
 /// As for Docker, `./a:b` is a local file.
 fn location(typed: &str) -> Result<Option<Location>> {
+    ensure!(
+        typed != "-",
+        "this command copies no streams. Use `synod app exec` with `cat` or `tar`"
+    );
     let parts = typed.split_once(':');
     let Some((service, path)) = parts.filter(|(it, _)| !it.contains('/') && !it.starts_with('.'))
     else {

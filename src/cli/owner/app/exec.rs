@@ -25,13 +25,18 @@ pub(super) fn command() -> Command {
         .value_name("COMMAND")
         .required(true)
         .num_args(1..)
-        .last(true);
+        .trailing_var_arg(true);
     named("exec", about).args(options::key_options()).args([
         Arg::new("service")
             .value_name("SERVICE")
             .required(true)
             .help("A service of its compose file"),
         words.help("The program and its arguments"),
+        // Docker's users type these, and both are the default here.
+        switch("interactive", "Pass the input on")
+            .short('i')
+            .hide(true),
+        switch("tty", "Give it this terminal").short('t').hide(true),
         flag(
             "user",
             "USER",

@@ -93,11 +93,8 @@ pub(super) async fn run(args: &ArgMatches) -> Result<()> {
     // A pager may block the output, and the session must go on meanwhile.
     on_thread(move || {
         let session = &mut session;
-        while let Frame::Line(line) = session
-            .incoming
-            .blocking_next()
-            .map_err(|why| from_copy(&why))?
-        {
+        let stopped = |why| from_copy(&why).context("the copy has stopped sending its log");
+        while let Frame::Line(line) = session.incoming.blocking_next().map_err(stopped)? {
             output::write(&(synod_deploy::log_line(&line) + "\n"))?;
         }
         Ok(())

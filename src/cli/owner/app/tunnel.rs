@@ -34,9 +34,7 @@ pub(crate) async fn run(args: &ArgMatches, port: u16, listen: SocketAddr) -> Res
     let copy = access.holder().await?;
     // A missing right or a wrong port is reported before any client connects.
     let first = access.open(&copy, &request).await;
-    drop(first.with_context(|| {
-        format!("port {port} is not under `tls` in x-synod, so only the owner can reach it")
-    })?);
+    drop(first.with_context(|| format!("cannot reach port {port} as the application's owner"))?);
     let tunnel = Tunnel {
         access,
         request,
@@ -48,8 +46,13 @@ pub(crate) async fn run(args: &ArgMatches, port: u16, listen: SocketAddr) -> Res
         .with_context(|| format!("cannot listen on {listen}. Choose another port with --listen"))?;
     let own = listener.local_addr()?;
     output::write(&format!(
-        "{own} leads to the unpublished port {port}, with the owner's rights\n"
+        "{own} leads to port {port}, with the owner's rights\n"
     ))?;
+    if !own.ip().is_loopback() {
+        output::warn(
+            "warning: other machines can use this port, and the service takes them for local clients",
+        );
+    }
     let mut open = FuturesUnordered::new();
     loop {
         tokio::select! {

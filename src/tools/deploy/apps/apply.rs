@@ -1,13 +1,13 @@
 //! Carries out the steps of an application's plan.
 
 use super::admission;
+use super::copies::is_final;
 use super::plan::Step;
 use super::state::Application;
 use crate::file::LIFETIME_S;
 use crate::payer::{self, Payer, Transaction};
 use crate::plan::Tcb;
 use crate::provider::{COMPOSE_JSON, COMPOSE_YAML};
-use crate::wait::Paused;
 use anyhow::{Context, Result};
 use std::time::Duration;
 use synod_chain::governance::{Action, Decision};
@@ -34,7 +34,7 @@ impl Application<'_> {
             ));
             self.take(payer, step)
                 .await
-                .map_err(|why| match why.is::<Paused>() {
+                .map_err(|why| match is_final(&why) {
                     true => why,
                     false => why.context(format!(
                         "step {number} failed. {}",

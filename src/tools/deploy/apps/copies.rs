@@ -85,7 +85,7 @@ fn asks_for_approval(name: &str, overtaken_for: Option<Duration>, advice: &str) 
 }
 
 /// Whether only the owner can help.
-fn is_final(why: &anyhow::Error) -> bool {
+pub(super) fn is_final(why: &anyhow::Error) -> bool {
     why.is::<Paused>() || why.is::<Failure>()
 }
 

@@ -156,6 +156,13 @@ fn collect(
     notes.check("volumes", overrides);
     services::prepare(file, plan.inspect, notes);
     volumes::name_all(file, &mut local, plan.inspect, notes);
+    let is_mounted = |name: &String| file.get("volumes").entries().iter().any(|it| it.0 == *name);
+    if let Some((_, path)) = local.imports.iter().find(|it| !is_mounted(it.0)) {
+        let name = path.file_name().unwrap_or_default().display();
+        bail!(
+            "{KEY}: import: no service mounts a writable folder {name}. Write its path as in `volumes`"
+        );
+    }
     local.add_configs(file, notes);
     let mut files = local.files;
     environment::take_env_files(file, plan.folder, values, &mut files, notes);

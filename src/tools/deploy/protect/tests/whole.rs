@@ -46,7 +46,11 @@ fn the_shop_keeps_its_services_and_gets_the_nodes_protections() {
     assert!(make(&shop()).unwrap().warnings[0].contains("quota"));
     let made = make_after(&Yaml::Null, &shop(), &["--bucket=https://s3.example/b"]).unwrap();
     assert_eq!(made.warnings, [""; 0]);
-    assert_eq!(compose::audited(&made.json, KMS).unwrap(), [""; 0]);
+    let [access, variables] = compose::audited(&made.json, KMS)
+        .unwrap()
+        .try_into()
+        .unwrap();
+    assert!(access.starts_with("owner-access: none") && variables.ends_with("POSTGRES_PASSWORD"));
     assert_eq!(
         compose::variables_of(&made.json),
         compose::Variables::Authenticated
