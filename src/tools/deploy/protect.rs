@@ -14,6 +14,7 @@ mod local;
 mod losses;
 mod network;
 mod notes;
+mod overrides;
 mod platform;
 mod redis;
 mod services;

@@ -27,14 +27,6 @@ const ENGINE: &str = "docker:29-dind";
 /// The key of the salts. It is beside the secret of the variables.
 const SALT_KEY: &str = "files.key";
 
-/// Docker Compose would merge these into the file beside them.
-const OVERRIDES: [&str; 4] = [
-    "compose.override.yaml",
-    "compose.override.yml",
-    "docker-compose.override.yaml",
-    "docker-compose.override.yml",
-];
-
 pub(super) struct Plan<'a> {
     pub deployment: &'a Published,
     /// The folder of the user's file.
@@ -152,7 +144,7 @@ fn collect(
     platform::check_references(file, notes);
     platform::check_ports(file, notes);
     platform::own_networks(file, notes);
-    let overrides = check_overrides(file, plan.folder, &mut notes.warnings);
+    let overrides = super::overrides::check(file, plan.folder, &mut notes.warnings);
     notes.check("volumes", overrides);
     services::prepare(file, plan.inspect, notes);
     volumes::name_all(file, &mut local, plan.inspect, notes);
@@ -258,35 +250,6 @@ fn wrap(
         .warnings
         .extend(changes::between(plan.previous, &outer));
     Ok((outer, application))
-}
-
-/// Docker Compose merges an override file into the main one, but only the main one is measured. Fails if the application
-/// would so lose a volume.
-fn check_overrides(file: &Yaml, folder: &Path, warnings: &mut Vec<String>) -> Result<()> {
-    for name in OVERRIDES {
-        let Ok(text) = std::fs::read_to_string(folder.join(name)) else {
-            continue;
-        };
-        let merged = Yaml::parse(&text).unwrap_or_default();
-        for (service, extra) in merged.get("services").entries() {
-            let main = file.get("services").get(service);
-            let is_lost = |it: &Mount| {
-                matches!(it.source, Source::Volume(_))
-                    && Mount::all(main).iter().all(|own| own.target != it.target)
-            };
-            if let Some(Mount { target, .. }) = Mount::all(extra).into_iter().find(is_lost) {
-                ensure!(
-                    main.is_null(),
-                    "service {service}: only {name} mounts a volume at {target}, so each start would begin without its \
-                     data. Move that mount into the main file, or rename {name}"
-                );
-            }
-        }
-        warnings.push(format!(
-            "{name} is ignored. Move what the application needs into its main file"
-        ));
-    }
-    Ok(())
 }
 
 /// Applies the databases' safe defaults, and writes `settings` to the file. They are then measured, and do not depend on
