@@ -19,6 +19,18 @@ use synod_wire::key::message_digest;
 /// An outage of the bucket must not block a repair for longer.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// The services that have failed, or that have a fault which has not lasted long enough for that.
+fn failing(status: &CopyStatus) -> Vec<String> {
+    let has_fault = |name: &&String| {
+        status
+            .details
+            .iter()
+            .any(|it| it.split(' ').next() == Some(name))
+    };
+    let faulty = status.services.undecided.iter().filter(has_fault);
+    faulty.chain(&status.services.failed).cloned().collect()
+}
+
 impl Application<'_> {
     /// Records the start of an upgrade, before any copy changes. An earlier record stays, because the data may have been
     /// migrated since then.
@@ -33,9 +45,7 @@ impl Application<'_> {
             snapshot: holder
                 .and_then(|it| it.snapshots.last())
                 .map(|it| (it.number, it.time_s)),
-            failed: holder
-                .map(|it| it.services.failed.clone())
-                .unwrap_or_default(),
+            failed: holder.map(failing).unwrap_or_default(),
             has_run: false,
         });
         self.save()
