@@ -7,7 +7,10 @@ use synod_compose::files::{self, BYTES_MAX, Hashes};
 
 /// Replaces the item's line in the audit's summary.
 pub(super) fn check(path: &Path, hashes: &Hashes, summary: &mut [String]) -> Result<()> {
-    let text = synod_input::text(&synod_command::owner::read(path, 2 * BYTES_MAX as u64)?)?;
+    let text = synod_input::text(&synod_command::files::read_file(
+        path,
+        2 * BYTES_MAX as u64,
+    )?)?;
     let hash = files::hash(format!("{}\n", text.trim()));
     let found = hashes.iter().find(|it| *it.1 == hash);
     let (name, _) = found.context(
