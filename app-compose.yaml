@@ -4,7 +4,7 @@
 #
 # Fill in each REPLACE placeholder, then run `synod compose app-compose.yaml --kms-id HEX` to write app-compose.json and print
 # its hash. HEX is the caPubkey that kmsInfo() returns on the KMS's contract. Any edit changes the hash, even in a comment.
-# `synod deploy` writes such a file by itself: see docs/deploy.md.
+# `synod deploy` writes such a file by itself: see docs/cluster/deploy.md.
 services:
   synod:
     image: "REPLACE-WITH-THE-REGISTRY/synod@sha256:REPLACE-WITH-THE-DIGEST"
@@ -35,7 +35,7 @@ services:
         rpc-hosts = "REPLACE-WITH-THE-HOSTS-OF-YOUR-ENDPOINTS"
         rpc-agree = "REPLACE-WITH-THEIR-MAJORITY"
         collateral = "https://api.trustedservices.intel.com"
-        # One hash for each operator. docs/variables.md shows how to create a secret and its hash.
+        # One hash for each operator. docs/applications/variables.md shows how to create a secret and its hash.
         variables-hashes = ["REPLACE-WITH-THE-HASH-OF-YOUR-SECRET"]
 
         data-dir = "/data"
@@ -45,7 +45,7 @@ services:
         http-port = 8081
         # TLS ends inside the CVM. Clients use https://<instance id>-8081s.<gateway> and the CA from `synod verify --save-ca`.
         http-tls = "cluster"
-        # Uncomment to give each app of this KMS its own counters and keys, without a token. docs/api.md shows how to compute
+        # Uncomment to give each app of this KMS its own counters and keys, without a token. docs/reference/api.md shows how to compute
         # the hash. Anybody can create an app under a public KMS, so admit yours with `synod app admit`.
         # app-kms-roots = ["<SHA-256 of the KMS root's public key>"]
         # app-ids = "none"
@@ -60,7 +60,7 @@ services:
         # One stale disk loses no acknowledged write. Set 0 for a cluster of one, or each restart needs its owner.
         rollback-tolerance = 1
         # Records checkpoints on chain, so that a rollback of all disks undoes only what came after the last one. Run
-        # `synod contract deploy-anchor` for the address, and read docs/anchors.md.
+        # `synod contract deploy-anchor` for the address, and read docs/cluster/anchors.md.
         anchor-contract = "REPLACE-WITH-THE-ANCHOR-ADDRESS"
         # Refuse writes after two hours without an anchor, so that a host cannot extend what a rollback undoes.
         anchor-pause = true
@@ -73,7 +73,7 @@ services:
         # Also admit other files and images, this long after the membership contract allowed them. Without this line,
         # every upgrade stops the cluster.
         contract_delay_s = "24h"
-        # Uncomment both lines to admit a host for 30 days after Intel demotes it. Read docs/tcb-updates.md first.
+        # Uncomment both lines to admit a host for 30 days after Intel demotes it. Read docs/cluster/tcb-updates.md first.
         # tcb_statuses = ["UpToDate", "OutOfDate"]
         # out_of_date_grace_s = 2592000
     volumes:

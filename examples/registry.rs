@@ -1,4 +1,4 @@
-//! A replicated name registry with compare-and-set ownership. docs/state-machine.md walks through it.
+//! A replicated name registry with compare-and-set ownership. docs/store/state-machine.md walks through it.
 //!
 //! `cargo run --example registry -- up` starts it as a cluster of three attested nodes on the simulator.
 

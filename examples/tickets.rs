@@ -1,5 +1,5 @@
 //! Issues ticket numbers that never repeat, even if the host kills the program, restores its disk or runs a clone.
-//! It prints one number for each line on standard input. docs/sidecar.md walks through it.
+//! It prints one number for each line on standard input. docs/applications/namespaces.md walks through it.
 
 #![allow(
     clippy::disallowed_methods,

@@ -1,4 +1,4 @@
-# Build and push the Dockerfile, and name your image below. docs/rollback.md then turns this file into one like
+# Build and push the Dockerfile, and name your image below. docs/applications/one-program.md then turns this file into one like
 # app-compose.yaml, for your cluster:
 #   synod compose protect compose.yaml --dir /data --deployment DIR --owner ADDRESS
 services:

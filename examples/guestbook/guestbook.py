@@ -1,4 +1,4 @@
-"""A guestbook on SQLite. It knows nothing of Synod; docs/rollback.md runs it in a volume.
+"""A guestbook on SQLite. It knows nothing of Synod; docs/applications/one-program.md runs it in a volume.
 
 POST adds the request's text. POST and GET answer with the newest entries.
 """

@@ -1,4 +1,4 @@
-# The stock PostgreSQL image. docs/production.md deploys such a file.
+# The stock PostgreSQL image. docs/start/production.md deploys such a file.
 services:
   postgres:
     image: postgres:17

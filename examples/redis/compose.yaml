@@ -1,4 +1,4 @@
-# The stock Redis image. docs/rollback.md turns this file into one like app-compose.yaml, for your cluster:
+# The stock Redis image. docs/applications/one-program.md turns this file into one like app-compose.yaml, for your cluster:
 #   synod compose protect compose.yaml --service redis --dir /data --deployment DIR --owner ADDRESS
 # Add the service that uses Redis here. Redis has no password, so its port is not published.
 services:

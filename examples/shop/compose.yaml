@@ -1,5 +1,5 @@
 # A web shop with a proxy, a web service, a worker, PostgreSQL, Redis and shared uploads. It runs with plain Docker
-# Compose, and docs/applications.md protects it.
+# Compose, and docs/applications/compose.md protects it.
 name: shop
 services:
   proxy:

@@ -1,4 +1,4 @@
-# Build and push the Dockerfile, and name your image below. docs/sidecar.md then turns this file into one like
+# Build and push the Dockerfile, and name your image below. docs/applications/namespaces.md then turns this file into one like
 # app-compose.yaml, for your cluster:
 #   synod compose protect compose.yaml --service signer --sidecar --deployment DIR
 # The signer listens on the CVM's loopback. Add the service that requests signatures here, also with `network_mode: host`.

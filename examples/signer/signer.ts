@@ -1,4 +1,4 @@
-// Signs at most one message for each height, even if its host restarts, restores or clones it. See docs/sidecar.md.
+// Signs at most one message for each height, even if its host restarts, restores or clones it. See docs/applications/namespaces.md.
 //
 // It has no disk. A Synod counter holds the last height and the hash of its message, and is advanced before each signature.
 

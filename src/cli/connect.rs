@@ -12,7 +12,7 @@ use synod_wire::Address;
 
 const EXAMPLES: &str = "\
 Everybody can reach a port under `tls` in the application's x-synod, so the service needs its own login. Any other port
-needs `owner-access: full` and the owner's key. See docs/applications.md.
+needs `owner-access: full` and the owner's key. See docs/applications/compose.md.
 
 Examples:
   synod connect shop

@@ -30,7 +30,7 @@ use synod_guard::{Failure, Options};
 const FILE_LEN_MAX: u64 = 64 * 1024;
 
 const EXAMPLES: &str = "\
-Guard mounts a volume at --dir: a directory that is stored in the cluster, and survives crashes. See docs/directory.md.
+Guard mounts a volume at --dir: a directory that is stored in the cluster, and survives crashes. See docs/applications/volumes.md.
 
 Examples:
   synod guard --deployment deploy --volume db --dir /data --owner 0x… -- /usr/bin/server --data /data

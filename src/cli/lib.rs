@@ -322,7 +322,7 @@ fn run(matches: &ArgMatches, extension: Extension) -> anyhow::Result<()> {
 mod tests {
     use super::*;
 
-    const PAGE: &str = include_str!("../../docs/cli.md");
+    const PAGE: &str = include_str!("../../docs/reference/cli.md");
 
     #[test]
     fn documented_commands_match_the_command_line() {
@@ -333,12 +333,15 @@ mod tests {
             .collect();
         for command in commands.get_subcommands() {
             let name = command.get_name();
-            assert!(listed.contains(&name), "docs/cli.md does not list {name}");
+            assert!(
+                listed.contains(&name),
+                "docs/reference/cli.md does not list {name}"
+            );
         }
         for name in listed {
             assert!(
                 commands.find_subcommand(name).is_some(),
-                "docs/cli.md lists {name}, which does not exist"
+                "docs/reference/cli.md lists {name}, which does not exist"
             );
         }
     }

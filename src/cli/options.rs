@@ -102,7 +102,10 @@ pub(crate) fn warn(config: &config::Config) {
 mod tests {
     use super::*;
 
-    const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/configuration.md");
+    const PAGE: &str = concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/../../docs/reference/configuration.md"
+    );
     const GENERATED: &str =
         "<!-- Generated below: DOCS=write cargo test --workspace --lib configuration_page -->\n";
 

@@ -23,7 +23,7 @@ const PASSED_ON: [(&str, &str, &str); 8] = [
 
 const EXAMPLES: &str = "\
 It asks `docker image inspect` for what FILE does not say: digests, and the image's entrypoint, command and user.
-See docs/applications.md, and for --dir docs/rollback.md.
+See docs/applications/compose.md, and for --dir docs/applications/one-program.md.
 
 Examples:
   synod compose protect compose.yaml --deployment deploy --owner 0x…
@@ -50,7 +50,7 @@ fn trial_command() -> Command {
     Command::new("try")
         .about("Run a Docker Compose file under guard on this machine. Run it again for a standby")
         .after_help(
-            "It needs Docker Engine and a running `synod up --apps 1`. See docs/applications.md.",
+            "It needs Docker Engine and a running `synod up --apps 1`. See docs/applications/compose.md.",
         )
         .args(protect.get_arguments().filter(is_shared))
         .mut_arg("rest", |it| it.help("Further options of synod guard"))

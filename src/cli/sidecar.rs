@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 const EXAMPLES: &str = "\
-Every process that can reach the port acts as the application. See docs/sidecar.md.
+Every process that can reach the port acts as the application. See docs/applications/namespaces.md.
 
 Examples:
   synod sidecar --node https://node1.example:8081 --chain-id 8453 --contract 0x… --policy /etc/policy.toml";

@@ -214,7 +214,7 @@ fn policy(path: &str) -> anyhow::Result<(ClientPolicy, Option<Releases>)> {
     warn_of_checksums(&text);
     if Releases::is_releases(&text) {
         let releases = Releases::from_toml(&text)
-            .map_err(|why| anyhow!("--policy {path}: {why}. See docs/receipts.md"))?;
+            .map_err(|why| anyhow!("--policy {path}: {why}. See docs/store/receipts.md"))?;
         return Ok((ClientPolicy::default(), Some(releases)));
     }
     ensure!(

@@ -1,4 +1,4 @@
-//! A client for rollback-proof counters. `docs/sidecar.md` is the guide, and `examples/tickets.rs` is a whole program.
+//! A client for rollback-proof counters. `docs/applications/namespaces.md` is the guide, and `examples/tickets.rs` is a whole program.
 //! It touches the guest agent, the nodes, the chain, the sources of collateral, and the files of a [`Store`].
 //!
 //! [`Client`] creates, reads and advances counters. [`Store`] builds on it, and keeps a program's state in files that

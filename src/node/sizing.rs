@@ -1,5 +1,5 @@
 //! The rule that relates the quotas to memory and disk. The node, `synod doctor` and `synod deploy` all use it.
-//! `docs/limits.md` has the measurements behind its constants.
+//! `docs/reference/limits.md` has the measurements behind its constants.
 
 mod machine;
 

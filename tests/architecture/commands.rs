@@ -1,4 +1,4 @@
-//! docs/cli.md documents the exit codes of every command.
+//! docs/reference/cli.md documents the exit codes of every command.
 
 use super::tree::{none, quoted, read, rows};
 
@@ -15,7 +15,7 @@ fn codes(command: &str) -> &'static [&'static str] {
 
 #[test]
 fn every_command_has_documented_exit_codes() {
-    let page = read("docs/cli.md");
+    let page = read("docs/reference/cli.md");
     // A test in src/cli compares this table with the real subcommands.
     let commands = rows(&page, "# Commands");
     let names = commands.iter().flat_map(|row| quoted(&row[0]));
@@ -32,5 +32,8 @@ fn every_command_has_documented_exit_codes() {
             }
         }
     }
-    none("docs/cli.md lists each command's exit codes", &missing);
+    none(
+        "docs/reference/cli.md lists each command's exit codes",
+        &missing,
+    );
 }

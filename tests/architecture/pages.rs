@@ -103,7 +103,7 @@ fn each_invariant_names_tests_that_the_gate_runs() {
 /// `run`, `run by` a file and `prompt` are read by tests; whoever marks a block otherwise says why nobody runs it.
 #[test]
 fn each_documented_command_is_run_or_has_a_reason_not_to_be() {
-    let prompted = ["docs/quick-start.md", "docs/teacher.md"];
+    let prompted = ["docs/start/quick-start.md", "docs/node/teacher.md"];
     let runs = read("tests/processes/pages.rs");
     let mut faults = Vec::new();
     for (page, text) in markdown_files() {

@@ -16,7 +16,7 @@ mod support {
 use std::path::{Path, PathBuf};
 use synod_testing::vectors;
 
-/// The version and the commit of each release, from the table in docs/upgrade.md.
+/// The version and the commit of each release, from the table in docs/cluster/upgrade.md.
 fn releases() -> Vec<(&'static str, &'static str)> {
     let release = |row: &'static str| {
         let (version, rest) = row.strip_prefix("| ")?.split_once(" | `")?;
@@ -24,7 +24,7 @@ fn releases() -> Vec<(&'static str, &'static str)> {
             .starts_with(char::is_numeric)
             .then_some((version, rest.split_once('`')?.0))
     };
-    let rows = include_str!("../../docs/upgrade.md").lines();
+    let rows = include_str!("../../docs/cluster/upgrade.md").lines();
     let releases = Vec::from_iter(rows.filter_map(release));
     assert!(releases.len() >= 4, "the table has only {releases:?}");
     releases

@@ -1,4 +1,4 @@
-"""The steps of docs/upgrade.md, from a cluster and applications of release 0.5.0 to this build."""
+"""The steps of docs/cluster/upgrade.md, from a cluster and applications of release 0.5.0 to this build."""
 
 import re
 from random import Random

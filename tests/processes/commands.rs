@@ -169,7 +169,7 @@ async fn compose_prints_the_hash_of_the_file_that_it_writes() -> Result<()> {
     Ok(())
 }
 
-/// The members are the backup: one command says whether a disk may go (docs/operate.md).
+/// The members are the backup: one command says whether a disk may go (docs/cluster/operate.md).
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn health_allows_losing_a_disk_only_if_a_majority_has_the_log_without_it() -> Result<()> {
     let _turn = turn().await;

@@ -1,4 +1,4 @@
-//! `synod deploy` on the simulator, including the commands of docs/deploy.md.
+//! `synod deploy` on the simulator, including the commands of docs/cluster/deploy.md.
 
 mod following;
 mod logs;
@@ -142,7 +142,7 @@ impl Drop for Project {
 #[tokio::test(flavor = "multi_thread")]
 async fn three_commands_lead_to_a_guarded_application() -> Result<()> {
     let (_turn, project) = (turn().await, Project::new()?);
-    let (_, block) = include_str!("../../docs/deploy.md")
+    let (_, block) = include_str!("../../docs/cluster/deploy.md")
         .split_once("```sh\n")
         .context("no commands")?;
     let lines = Vec::from_iter(block.lines().take_while(|line| *line != "```"));

@@ -1,4 +1,4 @@
-//! Commands that inspect a cluster from outside: their text, their JSON, and the exit codes of docs/cli.md.
+//! Commands that inspect a cluster from outside: their text, their JSON, and the exit codes of docs/reference/cli.md.
 
 use crate::support::proxy::Proxy;
 use crate::support::{SYNOD, World, eventually, free_port, golden, pty, turn};

@@ -552,12 +552,12 @@ async fn deposed_leader_notifies_its_webhook() -> Result<()> {
     Ok(())
 }
 
-/// Those of docs/owner.md, but for the ports and the contract of this world.
+/// Those of docs/cluster/owner.md, but for the ports and the contract of this world.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn documented_owner_commands_work() -> Result<()> {
     let _turn = turn().await;
     let world = World::led(3).await?;
-    let page = include_str!("../../docs/owner.md");
+    let page = include_str!("../../docs/cluster/owner.md");
     let block = page.split("<!-- owner -->").nth(1).context("the block")?;
     let lines = block.split("```").nth(1).context("its lines")?;
     let lines = lines

@@ -12,20 +12,38 @@ use tokio::process::Command;
 /// The pages share one cluster. Each gets an empty directory, because a reader may start at any page.
 const PAGES: [(&str, &str); 7] = [
     (
-        "docs/quick-start.md",
-        include_str!("../../docs/quick-start.md"),
+        "docs/start/quick-start.md",
+        include_str!("../../docs/start/quick-start.md"),
     ),
-    ("docs/auditor.md", include_str!("../../docs/auditor.md")),
-    ("docs/operate.md", include_str!("../../docs/operate.md")),
-    ("docs/api.md", include_str!("../../docs/api.md")),
-    ("docs/cli.md", include_str!("../../docs/cli.md")),
-    ("docs/upgrade.md", include_str!("../../docs/upgrade.md")),
-    ("docs/receipts.md", include_str!("../../docs/receipts.md")),
+    (
+        "docs/cluster/auditor.md",
+        include_str!("../../docs/cluster/auditor.md"),
+    ),
+    (
+        "docs/cluster/operate.md",
+        include_str!("../../docs/cluster/operate.md"),
+    ),
+    (
+        "docs/reference/api.md",
+        include_str!("../../docs/reference/api.md"),
+    ),
+    (
+        "docs/reference/cli.md",
+        include_str!("../../docs/reference/cli.md"),
+    ),
+    (
+        "docs/cluster/upgrade.md",
+        include_str!("../../docs/cluster/upgrade.md"),
+    ),
+    (
+        "docs/store/receipts.md",
+        include_str!("../../docs/store/receipts.md"),
+    ),
 ];
 /// These pages also need `etcdctl`.
 const KV_PAGES: [(&str, &str); 2] = [
     ("README.md", README),
-    ("docs/kv.md", include_str!("../../docs/kv.md")),
+    ("docs/store/kv.md", include_str!("../../docs/store/kv.md")),
 ];
 const README: &str = include_str!("../../README.md");
 const RUN: &str = "<!-- run -->";
@@ -184,9 +202,9 @@ async fn mismatches(name: &str, page: &str, up: &Up, dir: &Path) -> Result<Vec<S
 
 /// This page needs a cluster of `synod up --apps`.
 pub async fn run_rollback_guide(up: &Up) -> Result<()> {
-    let page = include_str!("../../docs/rollback.md");
+    let page = include_str!("../../docs/applications/one-program.md");
     let dir = tempfile::tempdir()?;
-    let reports = mismatches("docs/rollback.md", page, up, dir.path()).await?;
+    let reports = mismatches("docs/applications/one-program.md", page, up, dir.path()).await?;
     ensure!(reports.is_empty(), "{}", reports.join("\n\n"));
     Ok(())
 }
@@ -216,7 +234,7 @@ async fn documented_commands_print_the_documented_output() -> Result<()> {
     let mut pages = PAGES.to_vec();
     match Command::new("etcdctl").arg("version").output().await {
         Ok(_) => pages.extend(KV_PAGES),
-        Err(_) => skipped("docs/kv.md", "etcdctl is not installed"),
+        Err(_) => skipped("docs/store/kv.md", "etcdctl is not installed"),
     }
     for (name, page) in pages {
         let dir = tempfile::tempdir()?;

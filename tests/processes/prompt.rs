@@ -271,7 +271,7 @@ async fn end_of_input_shuts_down_gracefully() -> Result<()> {
     leaves_nothing(&lan, &mut pty, chain)
 }
 
-/// A node at a terminal: it says goodbye, and what nobody had answered is offered again when it is back (docs/operate.md).
+/// A node at a terminal: it says goodbye, and what nobody had answered is offered again when it is back (docs/cluster/operate.md).
 #[tokio::test(flavor = "multi_thread")]
 async fn ctrl_c_shuts_down_gracefully_and_open_offers_resume_after_restart() -> Result<()> {
     let _turn = turn_alone().await;

@@ -191,8 +191,8 @@ async fn documented_lesson_runs_as_written() -> Result<()> {
     let mut up = Up::with(3, &[("SYNOD_FAST_ELECTIONS", "false")])?;
     up.ready().await?;
     let mut prompt = up.child.stdin.take().context("stdin is a pipe")?;
-    let lesson = typed(include_str!("../../docs/teacher.md"));
-    let ending = typed(include_str!("../../docs/quick-start.md"));
+    let lesson = typed(include_str!("../../docs/node/teacher.md"));
+    let ending = typed(include_str!("../../docs/start/quick-start.md"));
     let mut living = BTreeSet::from([1_u16, 2, 3]);
     for text in lesson.chain(ending.flat_map(|block| block.split_inclusive('\n'))) {
         prompt.write_all(text.as_bytes())?;

@@ -1,4 +1,4 @@
-"""Follows docs/production.md: it takes the page's files, types its commands, and compares the output that it shows."""
+"""Follows docs/start/production.md: it takes the page's files, types its commands, and compares the output that it shows."""
 
 import os
 import pty
@@ -18,7 +18,7 @@ from harness.application import ENGINE
 from harness.tools import ROOT, SYNOD, Json, running, toml, until
 from rehearsal import TIMEOUT_S, Site
 
-PAGE = (ROOT / "docs/production.md").read_text()
+PAGE = (ROOT / "docs/start/production.md").read_text()
 MARKER = "<!-- run by tests/providers/guide.py -->"
 # The site's RPC endpoints have a private CA, and nobody types the keystore's password.
 SYNOD_FUNCTION = """synod() {{

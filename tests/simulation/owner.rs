@@ -38,7 +38,7 @@ pub async fn attend(
     healing().await;
 }
 
-/// Takes the steps under "Recover" in docs/backup.md, beginning with the victim's owner.
+/// Takes the steps under "Recover" in docs/cluster/recover.md, beginning with the victim's owner.
 pub async fn recover(world: &World, victim: Token) {
     tracing::info!("the owners recover the cluster");
     world.owner_recoveries.update(|count| count + 1);
@@ -76,7 +76,7 @@ async fn end_waiting_repairs(world: &World) {
 }
 
 /// Whether a majority has restarted, and a node reports that the cold start lacks the vote of a disk that it knows to be
-/// stale. docs/how-it-works.md lists that among the faults that need an owner.
+/// stale. docs/start/how-it-works.md lists that among the faults that need an owner.
 pub fn lacks_stale_vote(world: &World, victim: Token) -> bool {
     world
         .replicas()

@@ -1,4 +1,4 @@
-"""Runs the commands of docs/postgres.md and docs/directory.md, on the shipped settings."""
+"""Runs the commands of docs/applications/postgres.md and docs/applications/volumes.md, on the shipped settings."""
 
 import contextlib
 import json
@@ -78,7 +78,7 @@ def stop(copy: Copy) -> None:
 
 
 @contextlib.contextmanager
-def reading(user: str, path: str = "docs/postgres.md") -> Iterator[Reader]:
+def reading(user: str, path: str = "docs/applications/postgres.md") -> Iterator[Reader]:
     with tempfile.TemporaryDirectory(prefix="synod-guide-") as home:
         reader = Reader(Path(home), user, path)
         try:
@@ -145,7 +145,7 @@ def the_guide_runs_as_an_ordinary_user() -> None:
 
 
 def the_directory_page_shows_real_output() -> None:
-    with reading("nobody", "docs/directory.md") as reader:
+    with reading("nobody", "docs/applications/volumes.md") as reader:
         reader.start().says("ready")
         output = reader.run("\n".join(["set -e", *reader.commands]))
         shown = re.findall(r"guide.py -->\n```sh\n[^`]*```\n\n```console\n([^`]*)\n```", reader.page)

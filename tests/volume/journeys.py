@@ -29,7 +29,7 @@ def fails(code: int, operation: Callable[[], object]) -> None:
 
 def the_guide_runs_and_no_disk_or_backup_has_plain_text(cluster: Cluster, machines: Machines) -> None:
     port = tools.free_ports(1)
-    page = (tools.ROOT / "docs/rollback.md").read_text().replace("8000", str(port))
+    page = (tools.ROOT / "docs/applications/one-program.md").read_text().replace("8000", str(port))
     serve, post = re.findall(r"<!-- run by \S+ -->\n```sh\n(.*?)\n```", page, re.DOTALL)
     programs = machines.empty("bin")
     (programs / "synod").symlink_to(tools.synod_binary())

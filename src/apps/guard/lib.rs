@@ -1,4 +1,4 @@
-//! `synod guard` runs a program only on the latest copy of its data directory (docs/rollback.md), and `synod sidecar`
+//! `synod guard` runs a program only on the latest copy of its data directory (docs/applications/one-program.md), and `synod sidecar`
 //! serves an application's namespace on loopback. It touches processes, mounts, local files, the guest agent, the
 //! cluster, the chain and the bucket. Its decisions belong in `synod-volume`, where the simulation reaches them.
 //!

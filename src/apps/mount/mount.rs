@@ -17,7 +17,7 @@ In a container, run guard as root, and add these lines to its service in the com
     cap_add: [SYS_ADMIN]
     security_opt: [\"apparmor:unconfined\"]
 Elsewhere, install the package fuse3, and run guard as root or as a user who may open /dev/fuse.
-A local directory needs no FUSE: pass --local, and see docs/rollback.md for its limits.";
+A local directory needs no FUSE: pass --local, and see docs/applications/one-program.md for its limits.";
 
 pub(crate) fn mount(
     dir: &Path,

@@ -35,7 +35,7 @@ pub(crate) fn arguments(command: Command) -> Command {
         "Keep the chain and the nodes' data here [default: a temporary directory, deleted on exit]";
     let no_nodes = "Start only the chain and the simulator. Start the nodes yourself, with --config DIR/node.toml";
     let socket = "Share this guest agent, such as dstack's official simulator, among all nodes. They run UNATTESTED";
-    let apps = "Also simulate guest agents for this many applications of your own, 1 to 9. See docs/rollback.md";
+    let apps = "Also simulate guest agents for this many applications of your own, 1 to 9. See docs/applications/one-program.md";
     let command = command
         .after_help(EXAMPLES)
         .arg(flag("nodes", "COUNT", "Number of nodes, 1 to 9").default_value("3"))

@@ -28,7 +28,7 @@ use synod_command::output;
 use synod_wire::Address;
 
 const UNNAMED_ROOTS: &str = "warning: the nodes' app-kms-roots has several roots without a name, and each can pose as \
-    this application. If they belong to different KMSs, name them (docs/api.md), and pass --kms.";
+    this application. If they belong to different KMSs, name them (docs/reference/api.md), and pass --kms.";
 
 pub(super) fn command() -> Command {
     let decision = |name, about| {

@@ -13,7 +13,7 @@ use synod_command::say;
 use synod_wire::Address;
 
 const NEXT: &str = "next       Wait until each running node has returned its gas and stopped. Then reboot every CVM with its \
-                    disk, adopt its new wallet, and renew the clients' policy and CA (docs/rotation.md).";
+                    disk, adopt its new wallet, and renew the clients' policy and CA (docs/cluster/rotation.md).";
 
 pub(super) fn command() -> Command {
     let root = Arg::new("root")

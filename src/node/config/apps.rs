@@ -59,7 +59,7 @@ impl Resolver<'_> {
         self.require_tls(&roots);
         let help = (
             "a SHA-256 hash of 64 hex digits, or NAME=HASH with a name of letters, digits and dashes",
-            "hash the DER public key of the KMS's root certificate, as docs/api.md shows",
+            "hash the DER public key of the KMS's root certificate, as docs/reference/api.md shows",
         );
         let roots: BTreeSet<Root> = self.hex_list(&roots, ROOTS_MAX, help);
         let hashes = roots.iter().map(|it| it.hash).collect();

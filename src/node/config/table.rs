@@ -1,4 +1,4 @@
-//! The table of node options. `--help`, docs/configuration.md, the resolver and `synod compose` all read it.
+//! The table of node options. `--help`, docs/reference/configuration.md, the resolver and `synod compose` all read it.
 
 use super::forms::Form::{self, *};
 use synod_input::SizeUnit::{KiB, MiB};

@@ -164,7 +164,7 @@ function renderBackups() {
   }
   const { destination, interval_s: interval, recent, overdue, error } = schedule;
   const facts = [
-    destination ? `Every ${age(interval)} to ${destination}.` : "No backups are scheduled. See docs/backup.md.",
+    destination ? `Every ${age(interval)} to ${destination}.` : "No backups are scheduled. See docs/cluster/backup.md.",
     overdue && "A backup is overdue.",
     error && `The last attempt failed: ${error}`,
   ];

@@ -55,7 +55,7 @@ fn doing(step: Option<RepairStep>, log: &Log) -> String {
             "The repair needs a restart, which waits until the node reaches the chain."
         }
         RepairStep::WaitingForGas => {
-            "The repair needs a restart, which waits for gas. Fund the node, or refill its budget (docs/owner.md)."
+            "The repair needs a restart, which waits for gas. Fund the node, or refill its budget (docs/cluster/owner.md)."
         }
         RepairStep::WaitingForSpace => &format!(
             "It keeps voting, because the repair lacks disk space. Free or add {} MiB, and do not restart it before that.",

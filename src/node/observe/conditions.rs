@@ -2,7 +2,7 @@
 //!
 //! Most conditions are [`derive`](derive())d from the fields of the API.
 //! A task that knows more calls `SharedStatus::set_conditions`. A new code needs a row in
-//! `docs/operate.md`, and an entry in `alerting::ALERTS` if it should reach the webhook.
+//! `docs/cluster/operate.md`, and an entry in `alerting::ALERTS` if it should reach the webhook.
 
 pub(crate) mod alerting;
 mod hashes;
@@ -16,18 +16,17 @@ use crate::clock::unix_seconds;
 use synod_api::types::{Admission, Condition, FullStatus, Member, SigningStatus, Status};
 
 pub(crate) const STOPPED_LOG_REMEDY: &str = "If the disk has failed, restart the node on a working disk. If its log has \
-    diverged, stop this node, move the `log` directory out of its data directory, and restart it (docs/operate.md). Keep \
-    that directory: it may hold writes that the other nodes lack. Without a shell, replace the node's disk (docs/alerts.md).";
-pub(crate) const FULL_DISK_REMEDY: &str =
-    "Free some disk space, or enlarge the disk (docs/alerts.md). The node resumes automatically.";
-pub(crate) const TCB_REMEDY: &str = "Update the host's firmware, microcode and TDX module, then restart the CVM (docs/tcb-updates.md).";
+    diverged, stop this node, move the `log` directory out of its data directory, and restart it (docs/cluster/operate.md). Keep \
+    that directory: it may hold writes that the other nodes lack. Without a shell, replace the node's disk (docs/cluster/alerts.md).";
+pub(crate) const FULL_DISK_REMEDY: &str = "Free some disk space, or enlarge the disk (docs/cluster/alerts.md). The node resumes automatically.";
+pub(crate) const TCB_REMEDY: &str = "Update the host's firmware, microcode and TDX module, then restart the CVM (docs/cluster/tcb-updates.md).";
 pub(crate) const OVERDUE_ANCHOR_REMEDY: &str = "Check anchor.error in the leader's /status, its gas and its RPC endpoints. \
     Its host may be dropping the transactions.";
 pub(crate) const ANCHOR_CONFLICT_REMEDY: &str = "The disk may have been rolled back. If the other nodes accept writes, \
     stop this node and move its log directory aside, or replace its disk. Otherwise keep every disk, restart all nodes and \
-    follow their /status (docs/anchors.md).";
+    follow their /status (docs/cluster/anchors.md).";
 pub(crate) const ANCHORED_LOG_REMEDY: &str = "Start the members that still have the current disks. If those are \
-    permanently lost and a backup is newer than the remaining disks, restore it (docs/backup.md). As a last step, the \
+    permanently lost and a backup is newer than the remaining disks, restore it (docs/cluster/recover.md). As a last step, the \
     owners of a majority of nodes can accept the data loss with synod recover.";
 
 /// One node's responses to `/status`, `/members` and `/admission`.
@@ -80,7 +79,8 @@ fn availability(status: &Status) -> Option<Condition> {
     }
     let (phase, summary) = (status.phase.as_str(), &status.summary);
     if phase == Phase::Fenced.name() {
-        let action = "To make it a member again, its owner has to adopt it (docs/owner.md).";
+        let action =
+            "To make it a member again, its owner has to adopt it (docs/cluster/owner.md).";
         return Some(Condition::critical(phase, summary, action));
     }
     let action = "Wait. If this lasts, read this node's log output and the leader's status.";
@@ -189,7 +189,7 @@ fn chain(status: &Status) -> Vec<Condition> {
             gas.balance
         );
         let action = format!(
-            "Add funds with `synod contract fund {node}`, or refill the budget (docs/owner.md)."
+            "Add funds with `synod contract fund {node}`, or refill the budget (docs/cluster/owner.md)."
         );
         Condition::warning("gas_low", cause, action)
     });

@@ -23,7 +23,7 @@ impl<Step: PartialEq> ImportWatch<Step> {
             .take()
             .filter(|(last, _)| Some(last) == step.as_ref());
         let (_, since) = self.0.insert(unchanged.or(step.map(|it| (it, now)))?);
-        let action = "Finish it with `synod kv import --switch`, or discard it with `synod kv import --abort` (docs/move.md).";
+        let action = "Finish it with `synod kv import --switch`, or discard it with `synod kv import --abort` (docs/store/move.md).";
         Some(if now - *since < SILENCE_MAX {
             let cause =
                 "The shared keyspace refuses clients while an import from etcd is unfinished";

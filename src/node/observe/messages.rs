@@ -142,7 +142,7 @@ pub(crate) const BACKUP_WAITS: &str =
 pub(crate) fn lost_beside(peer: Token, index: u64) -> String {
     format!(
         "this node has lost its log, and too few nodes with a log are online. Node {peer} has one that ends at entry \
-         {index}. Start the members that still have their disks. If a backup has later entries, follow docs/backup.md \
+         {index}. Start the members that still have their disks. If a backup has later entries, follow docs/cluster/recover.md \
          first. As a last step, the owner can accept the data loss with synod recover"
     )
 }

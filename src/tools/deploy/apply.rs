@@ -369,7 +369,7 @@ impl Run<'_> {
                 provider.start(&cvm, app)?;
             }
             verified.with_context(|| {
-                format!("node {node} is not ready (if its host is gone, see \"Replace a host\" in docs/deploy.md)")
+                format!("node {node} is not ready (if its host is gone, see \"Replace a host\" in docs/cluster/deploy.md)")
             })
         })
         .await?;

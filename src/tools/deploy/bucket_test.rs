@@ -27,7 +27,7 @@ pub(super) async fn run(cluster: &Cluster<'_>, facts: &Facts) -> Result<()> {
         {
             return Err(why.context(format!(
                 "the bucket {location} does not work, so nothing was changed. Correct the table [backup], or the \
-                 key's permissions (docs/buckets.md)"
+                 key's permissions (docs/applications/buckets.md)"
             )));
         }
         Err(why) => warn(&format!(

@@ -14,7 +14,7 @@ pub(super) fn tasks(cluster: &Cluster<'_>, facts: &Facts, steps: &[Step]) -> Res
     if !facts.restores && !facts.has_leader && facts.nodes.values().all(|it| it.lacks_log) {
         tasks.push(
             "No node has a log, and this plan brings none back. If all disks are lost, run `synod deploy --restore` \
-             instead (docs/backup.md)."
+             instead (docs/cluster/recover.md)."
                 .to_owned(),
         );
     }
@@ -25,7 +25,7 @@ pub(super) fn tasks(cluster: &Cluster<'_>, facts: &Facts, steps: &[Step]) -> Res
         );
         tasks.push(format!(
             "Afterwards, replace each copy of {dir}/ca.pem that has only one certificate. If the old root was stolen, \
-             replace all copies (docs/rotation.md)."
+             replace all copies (docs/cluster/rotation.md)."
         ));
     }
     let is_new_entry = |it: &Step| matches!(it, Step::AllowCompose | Step::Allow(_));

@@ -107,7 +107,7 @@ impl Cluster<'_> {
                 || !manifest::has_os_version(&serde_json::from_str(&release.json)?),
             "the CVMs' compose file has requirements.os_version, with which a newer guest does not boot, and Phala's \
              CLI cannot remove it. Delete CVMs that have never run a node. A running cluster must keep its \
-             `os-image`, or move its data to a new one (docs/move.md)"
+             `os-image`, or move its data to a new one (docs/store/move.md)"
         );
         for warning in release
             .warnings

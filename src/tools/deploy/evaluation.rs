@@ -61,7 +61,7 @@ async fn lowest_in_use(cluster: &mut Cluster<'_>) -> Result<u32> {
     if numbers.iter().any(|it| *it > lowest) {
         synod_command::output::warn(&format!(
             "warning: the policies get min_evaluation_number = {lowest}, although some nodes have newer collateral. \
-             Raise it once all have (docs/tcb-updates.md)"
+             Raise it once all have (docs/cluster/tcb-updates.md)"
         ));
     }
     Ok(lowest)

@@ -335,7 +335,7 @@ fn read_tcb_grace(top: &mut Section<'_>, spec: &mut Spec) {
         _ => seconds(text)
             .ok()
             .filter(|it| *it == 0 || *it >= DAY_S.into())
-            .context("write \"none\", or a period of at least a day, such as \"30d\" (docs/tcb-updates.md)"),
+            .context("write \"none\", or a period of at least a day, such as \"30d\" (docs/cluster/tcb-updates.md)"),
     }
     };
     spec.tcb_grace_s = top.optional(KEY, period);

@@ -58,14 +58,15 @@ impl<'a> Provider<'a> {
                 ];
             }
             Kind::Dstack => {
-                let program = find_program("vmm-cli.py", "step 1 of docs/production.md")?;
+                let program = find_program("vmm-cli.py", "step 1 of docs/start/production.md")?;
                 dstack::check_version(&program)?;
                 provider.cli.program = vec![program.into()];
                 provider.credentials = Credentials::load(spec, folder, journal)?;
             }
             Kind::Phala => {
-                provider.cli.program =
-                    vec![find_program("phala", "\"Phala Cloud\" in docs/deploy.md")?.into()];
+                provider.cli.program = vec![
+                    find_program("phala", "\"Phala Cloud\" in docs/cluster/deploy.md")?.into(),
+                ];
                 phala::check_version(&provider.cli)?;
             }
         }

@@ -17,7 +17,7 @@ use toml::de::DeTable;
 pub(super) const FILE: &str = "receipts.toml";
 const HEADER: &str = "\
 # Verifies the receipts of every release that this cluster has run: synod verify RECEIPT --policy receipts.toml
-# `synod deploy` adds each release, and keeps your edits. See docs/receipts.md.
+# `synod deploy` adds each release, and keeps your edits. See docs/store/receipts.md.
 
 # Hashes from below: broken compose files, OS images and processors. Their receipts are refused, whatever their date.
 struck_out = []

@@ -96,7 +96,7 @@ pub(super) async fn prepare(
         facts.root == Root::Accepted
             || options.allow_earlier_root
             || chosen.inspected.survives_rotation(),
-        "{name} has a key of guest API v0, which the KMS's new root cannot derive. Nothing was changed (docs/rotation.md)"
+        "{name} has a key of guest API v0, which the KMS's new root cannot derive. Nothing was changed (docs/cluster/rotation.md)"
     );
     let logs = ask_nodes(cluster, facts, &mut chosen)
         .await

@@ -120,7 +120,7 @@ pub(super) fn show(
     );
     let warnings = [
         (spec.provider == Kind::Phala && created > 0)
-            .then_some("If Phala rotates its KMS's keys, these CVMs cannot boot again (docs/deploy.md)."),
+            .then_some("If Phala rotates its KMS's keys, these CVMs cannot boot again (docs/cluster/deploy.md)."),
         shares_gateway(spec).then_some("Some nodes share a gateway, and all of them stop when it does."),
         cluster.provider.shares_credential().then_some(
             "Several hosts get the same credential, so each one's operator can control the others. Set `credential`.",
@@ -148,7 +148,7 @@ fn tcb_warning(spec: &Spec, facts: &Facts) -> Option<&'static str> {
         ),
         (Tcb::UpToDate, true) => Some(
             "[policy] admits hosts that lack Intel's updates, but their CVMs cannot reboot. Use `tcb-grace` instead \
-             (docs/tcb-updates.md).",
+             (docs/cluster/tcb-updates.md).",
         ),
         (Tcb::UpToDate, false) => None,
     }

@@ -115,7 +115,7 @@ fn conclusion(cluster: &Cluster<'_>) -> String {
     if variables.secret.is_none() {
         return "NOT AUTHENTICATED: each host can set its own API token, and read the shared keyspace. The next upgrade \
             prevents that, unless the file says authenticate-variables = false. To start it now, set \
-            authenticate-variables = true, with an image newer than 0.4.0 (docs/variables.md)."
+            authenticate-variables = true, with an image newer than 0.4.0 (docs/applications/variables.md)."
             .to_owned();
     }
     let Some(release) = &cluster.release else {

@@ -1,4 +1,4 @@
-//! The procedure of docs/rotation.md, on a cluster with anchors, backups and both kinds of guarded directory.
+//! The procedure of docs/cluster/rotation.md, on a cluster with anchors, backups and both kinds of guarded directory.
 
 use super::{APPEND, Instance, MISMATCH, NEEDS_APPROVAL, WITHIN};
 use crate::support::{SEED, SYNOD, World, client, eventually, skipped, turn};

@@ -1,5 +1,5 @@
 //! Checks `--json` output against `tests/golden/<command>.json`, which lists the fields that programs rely on
-//! (docs/cli.md). New fields must be added there. No field may be removed or change its type.
+//! (docs/reference/cli.md). New fields must be added there. No field may be removed or change its type.
 
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;

@@ -1,4 +1,4 @@
-//! Runs the examples in docs/auditor.md that verify files, and checks the individual results and the advice.
+//! Runs the examples in docs/cluster/auditor.md that verify files, and checks the individual results and the advice.
 
 use super::node::{Member, json, serving};
 use super::{Ended, REFUSED, SIMULATED, SYNOD, challenge, policy_for, text, verify};
@@ -9,7 +9,7 @@ use std::time::Duration;
 use synod_attest::report_data::Nonce;
 use tokio::process::Command;
 
-const PAGE: &str = include_str!("../../../docs/auditor.md");
+const PAGE: &str = include_str!("../../../docs/cluster/auditor.md");
 
 /// The block of commands behind this marker.
 fn commands(marker: &str) -> &'static str {

@@ -34,7 +34,7 @@ pub const OPTIONS: &[Row] = &[
     row(Sidecar, "listen", Loopback, "A loopback address", &[Default("127.0.0.1:2379")]),
     row(General, "dstack-socket", Path("PATH"), "The guest agent's socket", &[Shared, Default("/var/run/dstack.sock")]),
     row(General, "variables-hashes", VariablesHashes,
-        "Start only if SYNOD_VARIABLES_SECRET has one of these hashes. See docs/variables.md",
+        "Start only if SYNOD_VARIABLES_SECRET has one of these hashes. See docs/applications/variables.md",
         &[Shared]),
 
     row(Volume, "import", Path("DIR"),

@@ -1,5 +1,5 @@
 //! Runs a program on a volume: it waits for the lease, takes over, and runs the program while it may.
-//! `synod_volume::failover` makes the decisions. docs/rollback.md is the guide.
+//! `synod_volume::failover` makes the decisions. docs/applications/one-program.md is the guide.
 
 mod driver;
 mod freezer;

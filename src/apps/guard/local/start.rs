@@ -10,8 +10,7 @@ use synod_client::{
     Address, Counter, Hash, History, Interruption, KeyEpoch, SecretKey, Unauthenticated,
 };
 
-const USE_A_VOLUME: &str =
-    "On a volume, without --local, a program restarts without an approval (docs/rollback.md).";
+const USE_A_VOLUME: &str = "On a volume, without --local, a program restarts without an approval (docs/applications/one-program.md).";
 const UNCHECKED: &str =
     "Guard CANNOT CHECK the directory, so approve only a disk that you know to be the latest.";
 const KEY_LOST: &str = "the counter's digest has a key of guest API v0, which a key rotation replaces for good, and this \

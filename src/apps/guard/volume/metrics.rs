@@ -1,4 +1,4 @@
-//! The metrics of a mounted volume. docs/metrics.md lists them.
+//! The metrics of a mounted volume. docs/reference/metrics.md lists them.
 
 use super::committer::Progress;
 use super::context::Context;

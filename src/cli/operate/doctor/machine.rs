@@ -115,8 +115,7 @@ pub(super) fn disk(config: &Config, quotas: Quotas) -> Finding {
             Finding::good(DISK, format!("{dir} is writable"))
         }
         Err(why) if why.is_full() => {
-            let remedy =
-                "Free some disk space. A running node then resumes by itself (docs/operate.md).";
+            let remedy = "Free some disk space. A running node then resumes by itself (docs/cluster/operate.md).";
             Finding::bad(DISK, why, remedy)
         }
         Err(why) => {

@@ -71,7 +71,7 @@ async fn check_backups(node: &NodeBackend) -> Result<(), String> {
     match newer(&stored, chosen.index) {
         Some(backup) => Err(format!(
             "The backup {} ends at entry {}, and the latest remaining log at entry {}, so a recovery would discard \
-             writes that are not lost. Start the members that have later disks, or restore that backup (docs/backup.md)",
+             writes that are not lost. Start the members that have later disks, or restore that backup (docs/cluster/recover.md)",
             options.location.url_of(&backup.name(node.config.cluster())),
             backup.index,
             chosen.index

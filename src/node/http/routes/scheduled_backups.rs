@@ -35,7 +35,7 @@ const OVERDUE: &str = "backup_overdue";
 const FAILED: &str = "backup_failed";
 /// `/status` is public, so it does not quote the bucket.
 const REMEDY: &str = "Read `error` in the leader's GET /backups, which needs the API token, and check the bucket and \
-    its credentials (docs/alerts.md#synodbackupfailed).";
+    its credentials (docs/cluster/alerts.md#synodbackupfailed).";
 
 pub(super) async fn show(Node(node): Node) -> Json<BackupSchedule> {
     Json(node.metrics.backups().unwrap_or_default())

@@ -48,7 +48,7 @@ impl Context<'_> {
             }
             // From app epoch 1 on the KMS signs another message, so the recovered root is meaningless.
             if let Ok(KeyEpoch::V1 { app: app @ 1.., .. }) = agent.key_epoch().await {
-                let remedy = "the membership contract can verify only keys of app epoch 0. See docs/rotation.md";
+                let remedy = "the membership contract can verify only keys of app epoch 0. See docs/cluster/rotation.md";
                 return Err(unfit(
                     agent,
                     expected,

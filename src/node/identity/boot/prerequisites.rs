@@ -170,7 +170,9 @@ fn unadopted(config: &Config, asked: &Asked) -> Missing {
     // A node that has lost its disk has a new wallet.
     let restore = match asked.number {
         0 => "",
-        _ => "If every node has lost its disk, use synod deploy --restore (docs/backup.md). ",
+        _ => {
+            "If every node has lost its disk, use synod deploy --restore (docs/cluster/recover.md). "
+        }
     };
     Missing {
         what: "adoption by the token's owner",

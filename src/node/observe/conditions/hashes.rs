@@ -42,7 +42,6 @@ pub(super) fn condition(admission: &Admission) -> Option<Condition> {
         "The membership contract does not accept {node}, which runs {}, so other versions refuse it",
         unlisted.hash
     );
-    let action =
-        "Upgrade the node, or allow its compose hash, image and device as in docs/owner.md.";
+    let action = "Upgrade the node, or allow its compose hash, image and device as in docs/cluster/owner.md.";
     Some(Condition::warning("hash_not_allowed", cause, action))
 }

@@ -152,7 +152,7 @@ impl Reports {
             all.push(repairable(
                 "gas_budget_spent",
                 cause,
-                "Refill the budget (docs/owner.md), or raise it.",
+                "Refill the budget (docs/cluster/owner.md), or raise it.",
             ));
         }
         if !health.reads_chain {

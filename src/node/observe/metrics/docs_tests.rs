@@ -1,4 +1,4 @@
-//! Checks the docs against the exported metrics. `docs/metrics.md` has a row for each metric, and the Grafana dashboard
+//! Checks the docs against the exported metrics. `docs/reference/metrics.md` has a row for each metric, and the Grafana dashboard
 //! and the alert rules use only names and labels that exist. A wrong name would show "no data" without any error.
 
 use super::*;
@@ -6,7 +6,7 @@ use serde::Deserialize;
 use serde_json::Value;
 use std::collections::BTreeSet;
 
-const TABLE: &str = include_str!("../../../../docs/metrics.md");
+const TABLE: &str = include_str!("../../../../docs/reference/metrics.md");
 const DASHBOARD: &str = include_str!("../../../../docs/grafana.json");
 const ALERTS: &str = include_str!("../../../../docs/alerts.yaml");
 
@@ -163,7 +163,7 @@ fn documented_metrics_match_the_exported_ones() {
     let stale: Vec<_> = written.difference(&exported).collect();
     assert!(
         missing.is_empty() && stale.is_empty(),
-        "docs/metrics.md lacks {missing:#?} and has without reason {stale:#?}"
+        "docs/reference/metrics.md lacks {missing:#?} and has without reason {stale:#?}"
     );
 }
 
@@ -247,9 +247,9 @@ fn alerts_use_exported_metrics_and_give_a_remedy() {
             for part in ["summary", "description"] {
                 assert!(rule.annotations.contains_key(part), "{name}: {part}");
             }
-            let runbook = format!("docs/alerts.md#{}", name.to_lowercase());
+            let runbook = format!("docs/cluster/alerts.md#{}", name.to_lowercase());
             assert_eq!(rule.annotations["runbook"], runbook);
-            let page = include_str!("../../../../docs/alerts.md");
+            let page = include_str!("../../../../docs/cluster/alerts.md");
             assert!(page.contains(&format!("\n### {name}\n")), "{name}");
         }
     }

@@ -1,4 +1,4 @@
-//! The name, help text and value of every metric. Each one has a row in `docs/metrics.md`.
+//! The name, help text and value of every metric. Each one has a row in `docs/reference/metrics.md`.
 //!
 //! The metrics are exported by a [`Collector`], because most values are read at scrape time, and because a registry
 //! would leave out the description of a family that has no series yet.

@@ -41,7 +41,7 @@ impl Member<'_> {
         }
         Ended::Fenced(format!(
             "a key rotation has changed the contract's KMS root from {old} to {new}. Reboot this CVM with its disk, \
-             and adopt its new wallet (docs/rotation.md)"
+             and adopt its new wallet (docs/cluster/rotation.md)"
         ))
     }
 }

@@ -235,7 +235,7 @@ impl Audit {
             self.warn(
                 key,
                 "nothing removes old containers at boot. If this app id ever ran another compose file, the host can restart that \
-                 file's container under this hash. Use a new app id for each compose file (docs/deploy.md)",
+                 file's container under this hash. Use a new app id for each compose file (docs/cluster/deploy.md)",
             );
         }
     }

@@ -46,7 +46,7 @@ pub(super) fn omissions(yaml: &str) -> Vec<&'static str> {
     let rules = [
         (
             lacks("anchor-contract"),
-            "a rollback of all disks can undo any write. Set anchor-contract (docs/anchors.md)",
+            "a rollback of all disks can undo any write. Set anchor-contract (docs/cluster/anchors.md)",
         ),
         (
             lacks("http-tls") && lacks("http-tls-cert"),
@@ -67,7 +67,7 @@ pub(super) fn open_variables(yaml: &str) -> Option<&'static str> {
     let options = options(yaml);
     let has_variables = docker::check(yaml).is_ok_and(|it| !it.is_empty());
     (has_variables && !options.is_empty() && !options.contains_key(HASHES_OPTION)).then_some(
-        "a host can set the variables, and with its own API token read the store. Set variables-hashes (docs/variables.md)",
+        "a host can set the variables, and with its own API token read the store. Set variables-hashes (docs/applications/variables.md)",
     )
 }
 
@@ -83,7 +83,7 @@ pub(super) fn warnings(yaml: &str) -> Vec<&'static str> {
         (
             roots.iter().filter(|it| !it.contains('=')).count() > 1,
             "the roots without a name in app-kms-roots count as one KMS, and can certify each other's apps. Write NAME=HASH \
-             for each further KMS (docs/api.md)",
+             for each further KMS (docs/reference/api.md)",
         ),
         (
             get("app-kms-roots").is_some() && get("app-ids").is_none(),

@@ -54,7 +54,7 @@ impl fmt::Display for Variables {
             }
             Self::Unknown => f.write_str(
                 "UNKNOWN: other code could use them. The file must pass the audit, pin its KMS, have Synod's init \
-                 script and keep containers out of the guest (docs/variables.md)",
+                 script and keep containers out of the guest (docs/applications/variables.md)",
             ),
         }
     }

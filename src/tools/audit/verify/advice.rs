@@ -162,7 +162,7 @@ fn elsewhere(case: &Case<'_>, reason: &Reason) -> Option<&'static str> {
             let found = kms_root(case, &own()?)?;
             (policy.kms_root? != found).then_some(
                 "This policy is for another cluster: its kms_root is not the KMS root that signed this node's keys. \
-                 After a key rotation, take the new root from the KMS (docs/rotation.md).",
+                 After a key rotation, take the new root from the KMS (docs/cluster/rotation.md).",
             )
         }
         _ => None,

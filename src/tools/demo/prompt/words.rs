@@ -458,8 +458,8 @@ mod tests {
     #[test]
     fn documented_prompt_commands_exist() {
         let pages = [
-            include_str!("../../../../docs/quick-start.md"),
-            include_str!("../../../../docs/teacher.md"),
+            include_str!("../../../../docs/start/quick-start.md"),
+            include_str!("../../../../docs/node/teacher.md"),
         ];
         let blocks = pages
             .iter()

@@ -20,7 +20,7 @@ use synod_node::clock::unix_seconds;
 use synod_wire::{Incarnation, Request, Token};
 
 pub(super) const ALL_LOST: &str = "every node has lost its disk. To restore a backup, run `synod deploy --restore`. To \
-    start with an empty log instead, run `synod recover` (docs/backup.md)";
+    start with an empty log instead, run `synod recover` (docs/cluster/recover.md)";
 /// The plan has compared the backup with the bucket and the anchor already, and the nodes may have no access to the bucket.
 const DISCARD: &str = r#"{"discard_newer_writes":true}"#;
 const SIGNATURE_LIFETIME_S: u64 = 120;
@@ -119,7 +119,7 @@ impl Run<'_> {
         );
         if let Some(it) = all.values().find(|it| it.log.position.index > header.index) {
             bail!(
-                "node {} has a longer log than the backup, so nothing was restored. Use `synod recover` (docs/backup.md)",
+                "node {} has a longer log than the backup, so nothing was restored. Use `synod recover` (docs/cluster/recover.md)",
                 it.token_id
             );
         }
@@ -141,7 +141,7 @@ impl Run<'_> {
         ensure_is_latest(restored, &all)?;
         self.recover(holder, &owned).await?;
         report(
-            "        Repeat any later revocation, and see \"What clients see\" in docs/backup.md.",
+            "        Repeat any later revocation, and see \"What clients see\" in docs/cluster/recover.md.",
         );
         Ok(())
     }

@@ -184,7 +184,7 @@ impl<'a> Application<'a> {
         }
         let probed = async { anyhow::Ok(bucket.open()?.probe(OsRng.next_u64()).await?) }.await;
         let refusal = probed.with_context(|| {
-            format!("the bucket {location} does not work, so nothing was changed. Correct `bucket`, or the key's permissions (docs/buckets.md)")
+            format!("the bucket {location} does not work, so nothing was changed. Correct `bucket`, or the key's permissions (docs/applications/buckets.md)")
         })?;
         if let Some(why) = refusal {
             warn(&format!(

@@ -16,7 +16,7 @@ use synod_compose::Port;
 const COPIES_PER_GATEWAY_MAX: usize = 3;
 const HTTPS_PORT: u16 = 443;
 const ADVICE: &str = "Choose at most three hosts with the same `gateway`. If your clients try one URL after another, \
-                      write several-urls = true (docs/address.md)";
+                      write several-urls = true (docs/applications/address.md)";
 
 /// Says why one URL cannot reach all copies, given the gateway of each.
 fn obstacle<'a>(gateways: impl Iterator<Item = &'a String>) -> Option<String> {

@@ -203,7 +203,7 @@ fn bucket(table: &mut Section<'_>, provider: Kind) -> Option<String> {
         table.omit(
             "bucket",
             "without a bucket, the application has no snapshots, and only the cluster holds its data. Add `bucket` and \
-             `bucket-credentials` (docs/buckets.md), or write bucket = \"none\"",
+             `bucket-credentials` (docs/applications/buckets.md), or write bucket = \"none\"",
         );
     }
     table.optional("bucket", |it| it.parse::<Location>().map(|_| it.to_owned()))

@@ -58,7 +58,7 @@ pub(super) fn read(top: &mut Section<'_>, spec: &mut Spec) {
     if !top.has("backup") && !top.has("cluster") && spec.provider != Kind::Simulator {
         top.omit(
             "backup",
-            "without backups, the loss of all disks loses all data. Add the table [backup] (docs/backup.md), or write \
+            "without backups, the loss of all disks loses all data. Add the table [backup] (docs/cluster/backup.md), or write \
              backup = \"none\" above the first table",
         );
     }

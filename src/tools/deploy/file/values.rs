@@ -64,7 +64,7 @@ pub(super) fn device(text: &str) -> Result<Hash> {
     let id = hash(text).map_err(|why| anyhow!("{why}"))?;
     ensure!(
         id.0[..] != Sha256::digest("")[..],
-        "this is the hash of an empty PPID, which the guest agent's Info shows on every host. See \"On hardware\" in docs/deploy.md"
+        "this is the hash of an empty PPID, which the guest agent's Info shows on every host. See \"On hardware\" in docs/cluster/deploy.md"
     );
     Ok(id)
 }

@@ -5,9 +5,9 @@ use crate::file::{Kind, Spec};
 use anyhow::{Result, ensure};
 
 pub(crate) const PHALA_CANNOT_ROTATE: &str = "the KMS has new keys, and Phala's CLI cannot move a CVM to them. Restart no \
-    node: it would not boot. Copy the data to a new cluster (\"Phala Cloud\" in docs/deploy.md)";
+    node: it would not boot. Copy the data to a new cluster (\"Phala Cloud\" in docs/cluster/deploy.md)";
 const RENUMBER: &str =
-    "give the new host a new node number instead (\"Replace a host\" in docs/deploy.md)";
+    "give the new host a new node number instead (\"Replace a host\" in docs/cluster/deploy.md)";
 
 pub(super) fn check(spec: &Spec, facts: &Facts, rotates: bool, is_rolling: bool) -> Result<()> {
     let has_cvms = count(facts, |it| it.exists) > 0;
@@ -23,7 +23,7 @@ pub(super) fn check(spec: &Spec, facts: &Facts, rotates: bool, is_rolling: bool)
     ensure!(
         !(rotates && is_rolling),
         "the KMS has new keys. Moving to them stops the cluster until all nodes have restarted. Read \
-         docs/rotation.md, and pass --restart-all"
+         docs/cluster/rotation.md, and pass --restart-all"
     );
     ensure!(
         facts.has_data && !rotates || spec.nodes.len() as u64 >= facts.founders,
@@ -43,7 +43,7 @@ pub(super) fn check(spec: &Spec, facts: &Facts, rotates: bool, is_rolling: bool)
         ensure!(
             it.is_current || !it.is_demoted || may_reboot,
             "the host of node {node} lacks Intel's updates, so the node would not return from its restart. Have the host \
-             updated and restart the CVM first, or set a period in `tcb-grace` that is no shorter than the last (docs/tcb-updates.md)"
+             updated and restart the CVM first, or set a period in `tcb-grace` that is no shorter than the last (docs/cluster/tcb-updates.md)"
         );
     }
     if facts.has_data && !facts.restores {

@@ -39,7 +39,7 @@ pub(super) fn check(
         if value("CHALLENGE_TYPE") == "tls-alpn-01" {
             refuse(
                 "tls-alpn-01 ties the domain to one copy, so a failover would cut it off. Remove CHALLENGE_TYPE, and \
-                 give it the token of your DNS provider (docs/address.md)",
+                 give it the token of your DNS provider (docs/applications/address.md)",
             );
         }
         if !keeps_certificates(application, service) {

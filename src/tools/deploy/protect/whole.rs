@@ -21,7 +21,7 @@ use synod_compose::settings::{KEY, Settings, Storage};
 use synod_compose::syntax::{Mount, Source};
 use synod_compose::{Application, OwnerAccess, Risk, Yaml, paths, ports};
 
-/// The release that Docker maintains. `docs/hardware.md` lists what it needs from the guest's kernel.
+/// The release that Docker maintains. `docs/cluster/hardware.md` lists what it needs from the guest's kernel.
 const ENGINE: &str = "docker:29-dind";
 
 /// The key of the salts. It is beside the secret of the variables.

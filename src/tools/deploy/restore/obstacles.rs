@@ -13,7 +13,7 @@ pub(super) fn check(backup: &BackupCheck, logs: &Logs, members: &BTreeSet<u64>) 
         ensure!(
             end.index <= backup.index,
             "node {node} has a longer log than the backup, so nothing was restored. Repeat the command without \
-             --restore, and use `synod recover` if no leader is elected (docs/backup.md)"
+             --restore, and use `synod recover` if no leader is elected (docs/cluster/recover.md)"
         );
         ensure!(
             backup.raft_term.is_none_or(|it| end.raft_term <= it),
@@ -41,7 +41,7 @@ pub(super) fn check(backup: &BackupCheck, logs: &Logs, members: &BTreeSet<u64>) 
 
 pub(crate) const NO_EMPTY_DISK: &str = "every node has a log, which a restore never replaces. If the backup is newer than \
     those logs, restore it onto empty disks, because `synod recover` would lose writes. Otherwise recover. Compare \
-    `synod snapshot status` with `synod status` (docs/backup.md)";
+    `synod snapshot status` with `synod status` (docs/cluster/recover.md)";
 
 pub(crate) fn later_log(node: u64) -> String {
     format!(

@@ -137,7 +137,7 @@ impl Pair<'_> {
         }
     }
 
-    /// Leaves out what etcd lets every user do, and Synod does not. `docs/kv.md` lists that.
+    /// Leaves out what etcd lets every user do, and Synod does not. `docs/store/kv.md` lists that.
     fn comparable_request(&mut self) -> (Method, Value) {
         loop {
             let (method, request) = self.generator.request();

@@ -62,7 +62,7 @@ pub(super) fn check(file: &Yaml, unchecked: &BTreeSet<String>, review: &mut Revi
     values.retain(|it| unchecked.contains(it));
     if !values.is_empty() {
         let why = "the host can set this, because no check of the variables covers it. Protect the whole application, or use \
-                   it only in the environment or the command of a guard with --variables-hashes (docs/variables.md)";
+                   it only in the environment or the command of a guard with --variables-hashes (docs/applications/variables.md)";
         review.risk(Risk::OpenVariables, &values.join(", "), why);
     }
 }

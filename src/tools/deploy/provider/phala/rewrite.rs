@@ -21,7 +21,7 @@ const SAMPLES_MAX: usize = 5;
 /// Every subset of the differences from a sample is tried.
 const DIFFERENCES_MAX: usize = 12;
 const DOCKER_FILE: &str = "docker_compose_file";
-const SEE: &str = "See \"Phala Cloud\" in docs/deploy.md";
+const SEE: &str = "See \"Phala Cloud\" in docs/cluster/deploy.md";
 
 #[derive(Deserialize)]
 struct Provision {
