@@ -197,7 +197,7 @@ faults! {
         "This node cannot prove the operation. Nodes keep only recent operations, from feature level 2 on.",
         "Ask another node. Fetch receipts soon after the write.";
     DROPPED "dropped-route" 410 "This route was dropped":
-        "This route of the prototype was removed because it let any client spend the operator's funds.",
+        "This route is not served, because it would let any client spend the operator's funds.",
         "See `detail` for the replacement.";
     BODY_REFUSED "body-refused" 413 "Body refused":
         "The request body exceeds the size limit, or is incomplete.",

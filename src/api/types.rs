@@ -69,7 +69,7 @@ pub struct Status {
     pub token_id: u64,
     /// Address of the node's wallet.
     pub wallet_address: String,
-    /// Alias of `wallet_address`, kept for clients of the prototype.
+    /// Alias of `wallet_address`.
     pub host_key_address: String,
     /// True if this node is the leader.
     pub is_leader: bool,

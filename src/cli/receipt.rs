@@ -66,8 +66,7 @@ pub(crate) fn output_option() -> Arg {
 }
 
 fn subcommand(name: &'static str, about: &'static str) -> Command {
-    let help =
-        "1, or 2 for a file that survives JavaScript and jq. Release 0.2.0 verifies only format 1";
+    let help = "1, or 2 for a file that survives JavaScript and jq";
     let parse = |text: &str| Format::try_from(synod_input::integer(text).unwrap_or(0));
     let format = flag("format", "NUMBER", help).value_parser(parse);
     Command::new(name)

@@ -48,7 +48,7 @@ async fn three_nodes_from_nothing_elect_one_leader_and_count_to_a_hundred() -> R
         }
     }
     eventually(SOON, "a follower knows whom to ask", async || {
-        a_follower_refuses_with_the_prototypes_words(&world, leader).await
+        a_follower_refuses_an_increment(&world, leader).await
     })
     .await?;
     the_engine_never_elected_by_itself(&world).await?;
@@ -60,7 +60,7 @@ async fn three_nodes_from_nothing_elect_one_leader_and_count_to_a_hundred() -> R
     .await
 }
 
-async fn a_follower_refuses_with_the_prototypes_words(world: &World, leader: u64) -> Result<()> {
+async fn a_follower_refuses_an_increment(world: &World, leader: u64) -> Result<()> {
     let (code, body) = world.increment(1).await?;
     ensure!(code == 403, "{code} {body}");
     ensure!(

@@ -345,7 +345,7 @@ fn leaves_nothing(lan: &Lan, pty: &mut Pty, chain: Option<Anvil>) -> Result<()> 
     Ok(())
 }
 
-/// One terminal per node, as in the prototype: `devnet` in one, `node 1` in another.
+/// One terminal per node: `devnet` in one, `node 1` in another.
 #[tokio::test(flavor = "multi_thread")]
 async fn standalone_node_has_the_same_prompt() -> Result<()> {
     let _turn = turn_alone().await;

@@ -241,8 +241,8 @@ def absent_cvms(site: Site) -> None:
     file, changed = Path("deploy/apps/notes/address.json"), address("notes")
     original, changed["given_up"] = file.read_text(), {serving.name: changed["copies"].pop(serving.name)}
     file.write_text(json.dumps(changed))
-    assert f"{serving.name} was given up" in synod(site, "app", "status", "notes")
-    assert f"{serving.name} was given up" in synod(site, "app", "approve", "notes", "--yes", code=1)
+    assert f"{serving.name} was declared lost" in synod(site, "app", "status", "notes")
+    assert f"{serving.name} was declared lost" in synod(site, "app", "approve", "notes", "--yes", code=1)
     for cvm in copies(site, "notes"):
         cvm.power_off()
     status = synod(site, "app", "status", "notes", code=1)
@@ -257,7 +257,7 @@ def absent_cvms(site: Site) -> None:
     assert sorted(it.boots for it in copies(site, "notes")) == [1, 2], "the stopped copy has lost its disk"
     assert "given_up" not in address("notes")
     site.fleet.cvms.append(serving)
-    assert f"{serving.name} was given up" in site.deploy("--plan")
+    assert f"{serving.name} was declared lost" in site.deploy("--plan")
     del site.applications["notes"]
     site.deploy()
     assert "was removed" in synod(site, "app", "status", "notes", code=1)

@@ -150,7 +150,7 @@ def given_up_nodes(site: Site) -> None:
     site.fleet.orders[:] = [(host, f"earlier {app}") for host, app in site.fleet.orders]
     site.deploy("--absent=all")
     site.fleet.cvms.append(hidden)
-    assert f"{hidden.name} was given up" in site.deploy()
+    assert f"{hidden.name} was declared lost" in site.deploy()
     assert hidden in site.fleet.cvms
     site.fleet.hosts[3].is_down = True
     site.nodes[3] = site.node_on(4)

@@ -113,7 +113,7 @@ def a_restored_backup_and_the_newer_files_both_outlast_the_collector() -> None:
         assert (copy.folder / "file").read_bytes() == contents("saved")
         collect_garbage(it, copy)
         copy.stop()
-        copy = choose(it, "given up earlier", "--restore=bucket")
+        copy = choose(it, "discarded earlier", "--restore=bucket")
         assert (copy.folder / "file").read_bytes() == contents("later")
 
 

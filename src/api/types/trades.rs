@@ -141,7 +141,7 @@ pub struct TradesPage {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ClockView {
-    /// Sequence numbers by token id, in the prototype's format.
+    /// Sequence numbers by token id.
     pub clock: BTreeMap<u64, u64>,
     /// The same with incarnations.
     pub entries: Vec<ClockEntry>,

@@ -49,7 +49,7 @@ pub struct WalletInfo {
     pub key_purpose: String,
     /// The guest agent's socket.
     pub socket: String,
-    /// Alias of `address`, kept for clients of the prototype.
+    /// Alias of `address`.
     pub host_key_address: String,
     /// dstack instance id, hex.
     pub instance_id: String,

@@ -31,7 +31,7 @@ pub(super) fn command() -> Command {
             options::discard_flag().requires("restore"),
             flag("revert", "APP", "After a failed upgrade, return this application to the version that last served")
                 .conflicts_with_all(["init", "stop", "restore"]),
-            flag("absent", "CVM", "Confirm that these CVMs are lost: names with commas, or `all` for each that is gone from its host").action(ArgAction::Append),
+            flag("absent", "CVM", "Declare these CVMs lost: names with commas, or `all` for each that is gone from its host").action(ArgAction::Append),
             flag("readopt", "NODE", "Adopt this node's CVM again after it left or was deactivated").action(ArgAction::Append).value_parser(synod_input::integer),
             rotate::earlier_root_flag(),
             flag("timeout", "DURATION", "How long each step may wait").default_value("45m").value_parser(synod_input::duration),

@@ -29,7 +29,7 @@ impl<Step: PartialEq> ImportWatch<Step> {
                 "The shared keyspace refuses clients while an import from etcd is unfinished";
             Condition::warning("import_unfinished", cause, action)
         } else {
-            let cause = "An import from etcd has been silent for five minutes, and the shared keyspace refuses clients";
+            let cause = "An import from etcd has made no progress for five minutes, and the shared keyspace refuses clients";
             Condition::critical(ABANDONED, cause, action)
         })
     }

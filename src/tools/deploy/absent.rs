@@ -123,7 +123,7 @@ impl Group<'_> {
                 show(cvm, presence)?;
                 journal.cvms[index].is_deleted = true;
             } else if naming == Naming::FirstName {
-                say!("absent     {name} is not given up: {why}");
+                say!("absent     {name} is not declared lost: {why}");
             }
         }
         Ok(())
@@ -158,7 +158,7 @@ pub(super) fn show(cvm: &Cvm, presence: Presence) -> Result<()> {
 /// Warns of a CVM that was given up, and that its host lists again.
 pub(super) fn warn_of_return(cvm: &Cvm) {
     warn_once(format!(
-        "warning: {} was given up, but its host lists it again. Its disk may have writes that exist nowhere else, so it \
+        "warning: {} was declared lost, but its host lists it again. Its disk may have writes that exist nowhere else, so it \
          stays, and may be billed. If you do not need them, remove the CVM with your provider's tool, such as \
          `vmm-cli.py stop ID` and `vmm-cli.py remove ID`",
         cvm.name
@@ -192,7 +192,9 @@ fn gives_up(naming: Naming, cvm: &Cvm, presence: Presence) -> Result<bool> {
     match naming {
         Naming::Exact if presence.is_lost() || presence == Presence::Doubtful => Ok(true),
         Naming::Exact if presence == Presence::HostSilent => {
-            bail!(Unreachable(format!("--absent cannot give up {name} yet")))
+            bail!(Unreachable(format!(
+                "--absent cannot declare {name} lost yet"
+            )))
         }
         Naming::Exact => bail!("{name} is not lost: {why}. Remove it from --absent"),
         // An order that was never listed may still arrive, so a repeated command must not give it up.

@@ -323,7 +323,7 @@ impl Site<'_> {
             }
             if self.options.plan_only {
                 say!(
-                    "\napp        {} is left as it is, because --absent does not give up all its CVMs",
+                    "\napp        {} is left as it is, because --absent does not declare all its CVMs lost",
                     app.name
                 );
                 continue;

@@ -118,7 +118,7 @@ pub(super) fn facts(facts: &Facts) -> String {
             facts.relation == Relation::Diverged,
             "other data has writes that this LACKS",
         ),
-        (facts.is_given_up, "given up earlier"),
+        (facts.is_given_up, "discarded earlier"),
         (facts.is_foreign, "written through another cluster"),
     ];
     parts.extend(

@@ -121,7 +121,7 @@ pub(super) async fn recall(address: &mut AppAddress) -> bool {
     let names = address.recall().await;
     for name in &names {
         output::warn(&plain(&format!(
-            "warning: {name} was given up, but answers again, and may have the newest data. If it comes to serve, \
+            "warning: {name} was declared lost, but answers again, and may have the newest data. If it comes to serve, \
              stop its CVM with your provider's tool, so that a new copy takes over"
         )));
     }

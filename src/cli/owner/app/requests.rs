@@ -327,7 +327,7 @@ impl<'a> Owner<'a> {
             .map(|it| synod_input::word(it));
         if let Some((name, _)) = copies.serving() {
             output::warn(&plain(&format!(
-                "warning: {name} serves, and an approval gives up the writes that only it has"
+                "warning: {name} serves, and an approval discards the writes that only it has"
             )));
         }
         let is_routine = !self.has_returned_copy && copies.are_routine(self.address.copies.len());

@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// What `GET /status` had in the prototype, and what we added.
+/// The fields of `GET /status`.
 const STATUS: &[&str] = &[
     "instance_id",
     "name",

@@ -21,7 +21,7 @@ use tokio::sync::mpsc;
 const STATUS_INTERVAL: Duration = Duration::from_millis(500);
 const REPAIRING: &str = "this node is fetching a damaged part of its log from its peers";
 const SILENT_REMEDY: &str = "Start those voters. If they are lost for good, run synod recover on this node. It then \
-    takes a snapshot that they have not confirmed, or gives up the entries from the damage on.";
+    takes a snapshot that they have not confirmed, or discards the entries from the damage on.";
 const UNCONFIRMED_REMEDY: &str = "Run synod recover on this node. It then takes that snapshot, keeps its own file \
     and its entries, and votes only in a recovery.";
 const ABANDONED: &str = "this node stops waiting for the other voters. It takes a peer's snapshot if one fits, and \

@@ -78,7 +78,7 @@ fn asks_for_approval(name: &str, overtaken_for: Option<Duration>, advice: &str) 
         }
         Some(_) => anyhow!(Paused(format!(
             "{name} cannot take over, because it may have writes that the serving copy lacks. Choosing between them \
-             interrupts the application, and gives up the other's writes. To choose, stop the other copies' CVMs with \
+             interrupts the application, and discards the other's writes. To choose, stop the other copies' CVMs with \
              your provider's tool, and run {advice}"
         ))),
     }
