@@ -50,33 +50,28 @@ pub(crate) const EXIT_REFUSED: u8 = 1;
 #[cfg(feature = "operator")]
 const EXIT_USAGE: u8 = 2;
 
-/// The sections of `synod --help`, by audience.
+/// The sections of `synod --help`. The first has the commands that most people need.
 const SECTIONS: [(&str, &[&str]); 7] = [
-    ("Try it locally", &["up", "devnet"]),
-    ("Store data", &["kv", "guard", "sidecar", "connect"]),
+    (
+        "Common commands",
+        &["up", "deploy", "app", "check", "status", "verify", "kv"],
+    ),
     (
         "Run a node",
-        &["deploy", "node", "doctor", "compose", "agent"],
+        &["node", "devnet", "doctor", "health", "agent"],
     ),
     (
-        "Inspect a cluster",
-        &[
-            "status",
-            "members",
-            "health",
-            "check",
-            "console",
-            "statement",
-            "bench",
-        ],
+        "Protect an application",
+        &["compose", "connect", "guard", "sidecar"],
     ),
     (
-        "Own a node or the contract",
+        "Operate a cluster",
         &[
-            "contract", "app", "request", "leave", "recover", "snapshot", "upgrade",
+            "members", "console", "snapshot", "recover", "upgrade", "contract", "leave", "bench",
         ],
     ),
-    ("Audit", &["verify", "receipt", "compose-hash"]),
+    ("Trade as a token owner", &["request", "statement"]),
+    ("Audit", &["receipt", "compose-hash"]),
     ("Help", &["explain", "completions"]),
 ];
 
@@ -84,15 +79,18 @@ const AFTER_HELP: &str = "\
 Examples:
   synod up                              Start a local cluster of three nodes
   synod status localhost:8081           Show the state of node 1
-  synod check --deployment deploy       Test the cluster that synod deploy has created
   synod verify http://127.0.0.1:8081    Verify its attestation
+  synod deploy --init simulator         Write a deployment file, to rehearse on this machine
+  synod check --deployment deploy       Test the cluster that synod deploy has created
   synod node --help                     List a command's options
 
 Exit codes:
   0  Success, or stopped on request
   1  Failure, or a check found a problem; the reason is on stderr
   2  Invalid command line
-The commands verify, kv, deploy, app and guard have more exit codes; see their --help.";
+The commands verify, kv, deploy, app and guard have more exit codes; see their --help.
+
+The manual begins at docs/README.md.";
 
 #[cfg(not(all(feature = "demo", feature = "operator")))]
 const NOT_BUILT: &str = "Not available in this node-only build";
