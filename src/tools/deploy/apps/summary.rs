@@ -18,12 +18,19 @@ use synod_chain::in_ether;
 use synod_command::output::{plain, warn};
 use synod_command::say;
 
+fn cvms(app: &App) -> String {
+    match app.hosts.len() {
+        1 => "1 CVM".to_owned(),
+        count => format!("{count} CVMs"),
+    }
+}
+
 /// For `--plan`, while the cluster does not exist.
 pub(super) fn show_preview(app: &App) -> Result<()> {
     say!(
-        "\napp        {} has passed its checks. Its plan follows once the cluster serves: an app contract, and {} CVMs",
+        "\napp        {} has passed its checks. Its plan follows once the cluster serves: an app contract, and {}",
         app.name,
-        app.hosts.len()
+        cvms(app)
     );
     Ok(())
 }
@@ -91,9 +98,9 @@ pub(super) fn show(
         funds_wei: 0,
     };
     say!(
-        "cost       up to {} ether for gas, and the provider's price for {} CVMs",
+        "cost       up to {} ether for gas, and the provider's price for {}",
         in_ether(cost.total_wei()),
-        app.hosts.len()
+        cvms(app)
     );
     Ok(cost)
 }

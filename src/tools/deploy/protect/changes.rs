@@ -2,9 +2,10 @@
 
 use synod_audit::compose::application::programs;
 use synod_compose::settings::{Settings, Storage};
-use synod_compose::{Server, Yaml};
+use synod_compose::{Server, Yaml, files};
 
-/// Takes two measured files, and returns a line for each default that the second applies and the first did not.
+/// Takes two measured files, and returns a line for each default that the second applies and the first did not, and for
+/// each private file that has changed.
 pub(super) fn between(previous: &Yaml, file: &Yaml) -> Vec<String> {
     let (before, now, mut lines) = (programs(previous), programs(file), Vec::new());
     let [old, new] = [&before, &now].map(|it| Settings::read(it).unwrap_or_default());
@@ -45,5 +46,23 @@ pub(super) fn between(previous: &Yaml, file: &Yaml) -> Vec<String> {
             ));
         }
     }
+    let changed = new
+        .files
+        .iter()
+        .filter(|it| old.files.get(it.0).is_some_and(|hash| hash != it.1));
+    lines.extend(changed.map(|it| format!("{} has changed", describe(it.0))));
     lines
+}
+
+/// Names an item of the private files. The measured file has no paths, so a file is named as in the audit.
+fn describe(item: &str) -> String {
+    if item == files::DOTENV {
+        "a value in .env".to_owned()
+    } else if let Some(service) = item.strip_prefix(files::ENVIRONMENT) {
+        format!("a private variable of the service {service}")
+    } else if let Some(volume) = item.strip_prefix(files::VOLUME) {
+        format!("a file for the volume {volume}")
+    } else {
+        format!("the mounted {item}")
+    }
 }

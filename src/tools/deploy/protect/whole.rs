@@ -434,10 +434,17 @@ fn filled<'a>(before: &'a Application, files: &'a Files) -> impl Iterator<Item =
     names.filter_map(|name| {
         let item = format!("{}{name}", files::VOLUME);
         let has_files = files.0.get(&item)?.entries.iter().any(|it| it.content != Content::Folder);
-        (has_files && !before.settings.files.contains_key(&item)).then(|| format!(
-            "the folder of the volume {name} was empty in the earlier output, and its files would now join the deployed \
-             data. Move them away, or add :ro to its mounts if the services only read them"
-        ))
+        let is_new = has_files && !before.settings.files.contains_key(&item);
+        is_new.then(|| match before.settings.import.contains(name) {
+            true => format!(
+                "the volume {name} has been imported, and its folder would now be sent again. Keep it under `import`, or \
+                 mount {name} in place of the folder, and add {name} to the top-level `volumes`"
+            ),
+            false => format!(
+                "the folder of the volume {name} was empty in the earlier output, and its files would now join the \
+                 deployed data. Move them away, or add :ro to its mounts if the services only read them"
+            ),
+        })
     })
 }
 

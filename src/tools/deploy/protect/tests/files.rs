@@ -329,6 +329,27 @@ fn the_data_of_a_local_run_does_not_join_the_deployed_data() {
 }
 
 #[test]
+fn dropping_import_names_the_volume_to_mount() {
+    let project = Project::new(&[("data/photo", "old")]);
+    let text = file("volumes: ['./data:/data']");
+    let owner = format!("owner-access: full, owner-key: '0x{}'", "11".repeat(20));
+    let first = project.make(&format!("{text}\nx-synod: {{{owner}, import: [./data]}}"));
+    let why = project.make_after(&Yaml::parse(&first.yaml).unwrap(), &text);
+    assert!(format!("{:#}", why.err().unwrap()).contains("mount bind-data in place"));
+}
+
+#[test]
+fn an_upgrade_names_only_the_files_that_have_changed() {
+    let project = Project::new(&[("one.conf", "1"), ("two.conf", "2")]);
+    let text = file("volumes: ['./one.conf:/one.conf:ro', './two.conf:/two.conf:ro']");
+    let previous = Yaml::parse(&project.make(&text).yaml).unwrap();
+    project.write("two.conf", "3");
+    let mut warnings = project.make_after(&previous, &text).unwrap().warnings;
+    warnings.retain(|it| it.contains("has changed"));
+    assert_eq!(warnings, ["the mounted file-two-conf has changed"]);
+}
+
+#[test]
 fn a_private_file_cannot_make_a_database_lose_writes() {
     let project = Project::new(&[
         ("fast.conf", "synchronous_commit = off"),
