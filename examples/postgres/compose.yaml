@@ -1,4 +1,4 @@
-# The stock PostgreSQL image. docs/start/production.md deploys such a file.
+# The stock PostgreSQL image, with a published port. docs/applications/address.md shows how clients connect to it.
 services:
   postgres:
     image: postgres:17

@@ -1,6 +1,6 @@
 //! Checks that relative links in Markdown files lead to an existing file and heading.
 
-use super::tree::{markdown_files, none, prose, root};
+use super::tree::{markdown_files, none, prose, read, root};
 
 /// The targets of the inline links and images in a line, ignoring code spans.
 fn targets(line: &str) -> Vec<String> {
@@ -67,6 +67,17 @@ fn relative_links_and_anchors_resolve() {
         }
     }
     none("links in Markdown files must resolve", &faults);
+}
+
+#[test]
+fn the_contents_list_every_page_of_the_manual() {
+    let contents = read("docs/README.md");
+    let listed = Vec::from_iter(contents.lines().flat_map(targets));
+    let pages = markdown_files().into_iter();
+    let mut missing =
+        Vec::from_iter(pages.filter_map(|it| Some(it.0.strip_prefix("docs/")?.to_owned())));
+    missing.retain(|it| it != "README.md" && !it.starts_with("design/") && !listed.contains(it));
+    none("docs/README.md links every page", &missing);
 }
 
 #[test]

@@ -5,6 +5,7 @@
 
 mod commands;
 mod crates;
+mod history;
 mod image;
 mod links;
 mod modules;

@@ -36,6 +36,7 @@ INVASIVE = {
     "address": "address.check",
     "shop": "whole.shop",
     "web-application": "daily.web_application",
+    "guide": "guide.check",
     "unattended": "daily.unattended",
     "adoption": "whole.adoption",
     "held": "whole.held",

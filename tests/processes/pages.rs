@@ -9,42 +9,30 @@ use std::path::Path;
 use std::time::Duration;
 use tokio::process::Command;
 
+/// A page's path and its text.
+macro_rules! page {
+    ($path:literal) => {
+        ($path, include_str!(concat!("../../", $path)))
+    };
+}
+
 /// The pages share one cluster. Each gets an empty directory, because a reader may start at any page.
-const PAGES: [(&str, &str); 7] = [
-    (
-        "docs/start/quick-start.md",
-        include_str!("../../docs/start/quick-start.md"),
-    ),
-    (
-        "docs/cluster/auditor.md",
-        include_str!("../../docs/cluster/auditor.md"),
-    ),
-    (
-        "docs/cluster/operate.md",
-        include_str!("../../docs/cluster/operate.md"),
-    ),
-    (
-        "docs/reference/api.md",
-        include_str!("../../docs/reference/api.md"),
-    ),
-    (
-        "docs/reference/cli.md",
-        include_str!("../../docs/reference/cli.md"),
-    ),
-    (
-        "docs/cluster/upgrade.md",
-        include_str!("../../docs/cluster/upgrade.md"),
-    ),
-    (
-        "docs/store/receipts.md",
-        include_str!("../../docs/store/receipts.md"),
-    ),
+const PAGES: [(&str, &str); 12] = [
+    page!("docs/start/quick-start.md"),
+    page!("docs/node/identity.md"),
+    page!("docs/node/elections.md"),
+    page!("docs/node/counter.md"),
+    page!("docs/node/trading.md"),
+    page!("docs/node/attestation.md"),
+    page!("docs/cluster/auditor.md"),
+    page!("docs/cluster/operate.md"),
+    page!("docs/reference/api.md"),
+    page!("docs/reference/cli.md"),
+    page!("docs/cluster/upgrade.md"),
+    page!("docs/store/receipts.md"),
 ];
 /// These pages also need `etcdctl`.
-const KV_PAGES: [(&str, &str); 2] = [
-    ("README.md", README),
-    ("docs/store/kv.md", include_str!("../../docs/store/kv.md")),
-];
+const KV_PAGES: [(&str, &str); 2] = [("README.md", README), page!("docs/store/kv.md")];
 const README: &str = include_str!("../../README.md");
 const RUN: &str = "<!-- run -->";
 const OUTPUT: &str = "<!-- output -->";

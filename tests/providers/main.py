@@ -65,7 +65,7 @@ TABLE: list[tuple[Callable[[Site], None], list[str], dict[str, int]]] = [
     (applications.commands, ["dstack"], {}),
     (applications.team, BOTH, {}),
     (database.failovers, ["dstack"], {}),
-    (guide.production_guide, ["dstack"], {}),
+    (guide.production_guide, ["dstack"], {"hosts": guide.SPARE_HOST}),
     (phala_quirks.harmless_rewrite, ["phala"], {}),
     (phala_quirks.harmful_rewrite, ["phala"], {}),
     (phala_quirks.platform_scripts_only, ["phala"], {}),

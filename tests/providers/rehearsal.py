@@ -29,10 +29,12 @@ TIMEOUT_S = 300
 class Site:
     """Tests edit `keys`, `options`, `nodes` and `applications`. Each run first writes them to deploy.toml."""
 
-    def __init__(self, provider: str, folder: Path, chain_id: int = LOCAL_CHAIN, lag_blocks: int = 2) -> None:
+    def __init__(
+        self, provider: str, folder: Path, chain_id: int = LOCAL_CHAIN, lag_blocks: int = 2, hosts: int = 4
+    ) -> None:
         self.provider, self.folder, self.programs = provider, folder, folder / "bin"
         network.set_up()
-        world = agent.describe([1, 2, 3, 4], Path("/run/agents"))
+        world = agent.describe(list(range(1, hosts + 1)), Path("/run/agents"))
         self.chain = Chain(chain_id, lag_blocks)
         self.kms = kms.Kms(self.chain, world)
         rpc_tls = network.server_tls(gateway.RPC_HOSTS, folder / "rpc-ca.pem")

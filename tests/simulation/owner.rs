@@ -38,7 +38,7 @@ pub async fn attend(
     healing().await;
 }
 
-/// Takes the steps under "Recover" in docs/cluster/recover.md, beginning with the victim's owner.
+/// Takes the steps under "Most disks are lost" in docs/cluster/recover.md, beginning with the victim's owner.
 pub async fn recover(world: &World, victim: Token) {
     tracing::info!("the owners recover the cluster");
     world.owner_recoveries.update(|count| count + 1);
