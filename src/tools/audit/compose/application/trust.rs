@@ -157,7 +157,7 @@ fn directory(name: &str, client: &Client, review: &mut Review) {
         }),
     );
     review.say(
-        "owner",
+        "approver",
         format!("{}, who can approve a rollback", shown("owner")),
     );
 }
