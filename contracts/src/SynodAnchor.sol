@@ -23,6 +23,8 @@ contract SynodAnchor {
     ISynodMembership public immutable membership;
 
     Anchor private _latest;
+    /// The most signatures that an anchor has needed.
+    uint256 private _largestMajority;
 
     event CheckpointAnchored(uint64 indexed recoveryTerm, uint64 size, bytes32 logId, bytes32 root);
 
@@ -32,6 +34,8 @@ contract SynodAnchor {
     error NotNewer(uint64 recoveryTerm, uint64 size);
     /// Only a recovery may start another log.
     error LogChanged(bytes32 expected, bytes32 found);
+    /// The cluster has shrunk, and the checkpoint does not name the voters that are left.
+    error VotersChanged(bytes32 expected, bytes32 found);
 
     constructor(ISynodMembership membership_) {
         if (address(membership_).code.length == 0) revert NoMembershipContract(address(membership_));
@@ -44,13 +48,18 @@ contract SynodAnchor {
     {
         _requireNewer(checkpoint);
         SynodCheckpoints.requireSigned(membership, checkpoint, signatures);
+        ISynodMembership.Office memory office = membership.office();
+        uint256 majority = uint256(office.seatedCount) / 2 + 1;
+        if (majority > _largestMajority) _largestMajority = majority;
+        // A smaller majority may have been a minority of the earlier voters, and may have signed a fork at that time.
+        if (majority < _largestMajority) _requireCurrentVoters(checkpoint.votersHash, office);
         _latest = Anchor({
             logId: checkpoint.logId,
             root: checkpoint.root,
             size: checkpoint.size,
             recoveryTerm: checkpoint.recoveryTerm,
             blockTime: uint64(block.timestamp),
-            term: membership.office().term
+            term: office.term
         });
         emit CheckpointAnchored(checkpoint.recoveryTerm, checkpoint.size, checkpoint.logId, checkpoint.root);
     }
@@ -58,6 +67,23 @@ contract SynodAnchor {
     /// All zeros before the first anchor.
     function latest() external view returns (Anchor memory) {
         return _latest;
+    }
+
+    function _requireCurrentVoters(bytes32 found, ISynodMembership.Office memory office) private view {
+        bytes memory voters = "synod/voters/v1";
+        uint256 missing = office.seatedCount;
+        for (uint64 id = 1; missing > 0 && id <= office.newestToken; ++id) {
+            // slither-disable-next-line calls-loop (`memberOf` reverts only for a revoked token)
+            try membership.memberOf(id) returns (ISynodMembership.Member memory it) {
+                if (!it.seated) continue;
+                voters = abi.encodePacked(voters, id, it.incarnation, uint8(it.sessionYOdd ? 3 : 2), it.sessionX);
+                --missing;
+            } catch {
+                continue;
+            }
+        }
+        bytes32 expected = keccak256(voters);
+        if (found != expected) revert VotersChanged(expected, found);
     }
 
     function _requireNewer(SynodCheckpoints.Checkpoint calldata checkpoint) private view {

@@ -60,6 +60,13 @@ contract AnchorTest is Cluster {
         return abi.encodeWithSelector(Checkpoints.NotVoter.selector, tokenId);
     }
 
+    /// A voter's part of `votersHash`.
+    function voter(uint64 tokenId) private view returns (bytes memory) {
+        ISynodMembership.Member memory it = synod.memberOf(tokenId);
+        bytes1 parity = it.sessionYOdd ? bytes1(0x03) : bytes1(0x02);
+        return bytes.concat(bytes8(tokenId), bytes8(it.incarnation), parity, it.sessionX);
+    }
+
     function growToFive() private returns (Machine[] memory majority) {
         uint256[] memory joiners = new uint256[](2);
         (joiners[0], joiners[1]) = (registered("node4").tokenId, registered("node5").tokenId);
@@ -80,6 +87,20 @@ contract AnchorTest is Cluster {
         assertEq(
             abi.encode(anchors.latest()), abi.encode(it.logId, it.root, 10, 1, block.timestamp, synod.office().term)
         );
+    }
+
+    function test_a_smaller_majority_must_sign_a_checkpoint_that_names_the_remaining_voters() public {
+        submit(checkpoint(0, 10), growToFive());
+        vm.startPrank(synod.owner());
+        synod.revoke(c.tokenId);
+        synod.revoke(4);
+        vm.stopPrank();
+        bytes32 voters = keccak256(bytes.concat("synod/voters/v1", voter(1), voter(2), voter(5)));
+        Checkpoints.Checkpoint memory it = checkpoint(0, 11);
+        reject(it, pair(a, b), abi.encodeWithSelector(SynodAnchor.VotersChanged.selector, voters, it.votersHash));
+        it.votersHash = voters;
+        submit(it, pair(a, b));
+        assertEq(anchors.latest().size, 11);
     }
 
     function test_the_membership_address_must_have_code() public {
@@ -203,7 +224,9 @@ contract AnchorTest is Cluster {
         reject(checkpoint(0, 11), alone, abi.encodeWithSelector(Checkpoints.TooFewSignatures.selector, 2, 1));
         synod.expire(2);
         synod.expire(3);
-        submit(checkpoint(0, 11), alone);
+        Checkpoints.Checkpoint memory it = checkpoint(0, 11);
+        it.votersHash = keccak256(bytes.concat("synod/voters/v1", voter(1)));
+        submit(it, alone);
     }
 
     function test_a_signature_from_before_a_restart_is_rejected() public {

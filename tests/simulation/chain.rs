@@ -4,7 +4,7 @@ use crate::contract::Contract;
 use crate::scheduler::{now_ms, random, sleep_ms};
 use std::cell::{Cell, RefCell, RefMut};
 use std::collections::{BTreeMap, BTreeSet};
-use synod_proof::{Checkpoint, Signature};
+use synod_proof::{Checkpoint, Signature, Voter};
 use synod_replica::Anchored;
 use synod_wire::{ChainView, Term, Token};
 
@@ -22,6 +22,8 @@ pub struct Chain {
     /// Every block that a node has read.
     pub blocks: RefCell<BTreeMap<u64, ChainView>>,
     pub anchor: Cell<Option<Anchored>>,
+    /// The most signatures that an anchor has needed.
+    largest_majority: Cell<u64>,
     /// No anchor transaction is mined.
     pub drops_anchors: Cell<bool>,
     /// It still answers, but makes no blocks.
@@ -54,6 +56,7 @@ impl Chain {
             block_ms,
             blocks: RefCell::default(),
             anchor: None.into(),
+            largest_majority: 0.into(),
             drops_anchors: false.into(),
             is_halted: false.into(),
             withheld: RefCell::default(),
@@ -128,13 +131,22 @@ impl Chain {
         let signers = signatures.iter().filter(|it| contract.is_seated(it.token));
         let is_newer =
             |old: Anchored| (old.recovery_term, old.size) < (new.recovery_term, new.size);
+        let seated = contract.view.members.iter().filter(|it| it.seated);
+        let voters = Vec::from_iter(seated.map(|it| Voter {
+            token: it.token,
+            incarnation: it.incarnation,
+            session: it.session,
+        }));
+        let majority = contract.view.majority();
         if self.drops_anchors.get()
-            || (signers.count() as u64) < contract.view.majority()
+            || majority < self.largest_majority.get() && new.voters_hash != Voter::hash(&voters)
+            || (signers.count() as u64) < majority
             || !self.anchor.get().is_none_or(is_newer)
         {
             return Err("the anchor was not mined".to_owned());
         }
         contract.mine(now_ms());
+        self.largest_majority.update(|it| it.max(majority));
         self.anchor.set(Some(Anchored {
             size: new.size,
             root: new.root,

@@ -26,6 +26,7 @@ alloy::sol! {
         error SignersNotAscending(uint256 previous, uint256 found);
         error TooFewSignatures(uint256 needed, uint256 found);
         error VoterExpired(uint256 tokenId, uint64 expiresAt);
+        error VotersChanged(bytes32 expected, bytes32 found);
         error WrongCluster(bytes32 expected, bytes32 found);
         error WrongSigner(uint256 tokenId, address expected, address found);
     }
