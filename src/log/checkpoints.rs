@@ -11,11 +11,25 @@ use synod_wire::{Hash, SessionPublic, Token};
 /// A node can sign this many of its newest entries.
 pub(crate) const RECENT_MAX: usize = 1_024;
 
+/// A session that was last confirmed more lists ago needs witnesses.
+const LISTINGS_MAX: usize = 64;
+
+/// A run of entries with the same voters.
+pub(crate) struct Listing {
+    /// The size at its first entry that this node has applied.
+    pub size: u64,
+    /// The cold starts at that entry, or at the last snapshot that this node has installed.
+    pub cold_starts: u64,
+    pub voters: Vec<Voter>,
+}
+
 /// A run of entries with the same voters, cold starts and recoveries.
 pub(crate) struct Epoch {
     /// The checkpoint at its first entry that this node has applied.
     pub first: Checkpoint,
     pub voters: Vec<Voter>,
+    /// The size of its [`Listing`].
+    pub listed_at: u64,
 }
 
 impl Epoch {
@@ -36,7 +50,11 @@ impl Epoch {
             recovery_term: state.recovery_term(),
             time_ms: state.log_time_ms,
         };
-        Some(Self { first, voters })
+        Some(Self {
+            listed_at: first.size,
+            first,
+            voters,
+        })
     }
 
     fn continues(&self, earlier: &Self) -> bool {
@@ -86,6 +104,9 @@ pub(crate) struct Recent {
     pub installs: u64,
     /// The size and root before a snapshot, until the log is known to extend them.
     pub unproved: Option<(u64, Hash)>,
+    /// Oldest first. No listing since `listings_from` is missing.
+    listings: VecDeque<Listing>,
+    listings_from: u64,
 }
 
 impl Recent {
@@ -102,7 +123,10 @@ impl Recent {
                     return;
                 };
                 let current = current.filter(|current| new.continues(current));
-                current.unwrap_or_else(|| Arc::new(new))
+                current.unwrap_or_else(|| {
+                    let listed_at = self.list(&new);
+                    Arc::new(Epoch { listed_at, ..new })
+                })
             }
         };
         if self.entries.len() == RECENT_MAX {
@@ -116,6 +140,48 @@ impl Recent {
             signature: None,
             cosignatures: Vec::new(),
         });
+    }
+
+    /// Records the voters of a new epoch, and returns the size at which they began.
+    fn list(&mut self, epoch: &Epoch) -> u64 {
+        let Checkpoint {
+            size, cold_starts, ..
+        } = epoch.first;
+        let follows_snapshot = self.entries.is_empty() && self.installs > 0;
+        if let Some(same) = self
+            .listings
+            .back_mut()
+            .filter(|it| it.voters == epoch.voters)
+        {
+            if follows_snapshot {
+                same.cold_starts = cold_starts;
+            }
+            return same.size;
+        }
+        if follows_snapshot || self.listings.len() == LISTINGS_MAX {
+            self.listings.clear();
+            self.listings_from = size;
+        }
+        let voters = epoch.voters.clone();
+        self.listings.push_back(Listing {
+            size,
+            cold_starts,
+            voters,
+        });
+        size
+    }
+
+    pub(crate) fn listing(&self) -> Option<&Listing> {
+        self.listings.back()
+    }
+
+    /// The lists of voters from the one that began at this size, without the newest. `None` if some are unknown.
+    pub(crate) fn lists_since(&self, size: u64) -> Option<Vec<Vec<Voter>>> {
+        let earlier = self.listings.iter().rev().skip(1);
+        let lists = earlier
+            .filter(|it| it.size >= size)
+            .map(|it| it.voters.clone());
+        (self.listings_from <= size).then(|| lists.collect())
     }
 
     /// A snapshot has replaced the state.

@@ -260,6 +260,19 @@ pub struct Fence {
     pub(crate) voter_keys: watch::Sender<BTreeMap<Token, SessionPublic>>,
     paused: Mutex<Option<&'static str>>,
     anchor_conflict: Mutex<bool>,
+    /// The last block at which the anchor was read, and the anchor. Without an anchor contract, every block counts.
+    anchor: Mutex<(u64, Option<ChainAnchor>)>,
+}
+
+/// The checkpoint in the anchor contract.
+#[derive(Clone, Copy, Debug)]
+pub struct ChainAnchor {
+    /// The number of entries.
+    pub size: u64,
+    /// Their Merkle root.
+    pub root: Hash,
+    /// The contract's term when it was mined. Only a later recovery gives it up.
+    pub mined_in: Term,
 }
 
 impl Fence {
@@ -281,6 +294,7 @@ impl Fence {
             voter_keys: watch::Sender::default(),
             paused: Mutex::default(),
             anchor_conflict: Mutex::default(),
+            anchor: Mutex::new((u64::MAX, None)),
         }
     }
 
@@ -322,6 +336,18 @@ impl Fence {
     /// the anchor with the fork.
     pub fn set_anchor_conflict(&self, conflict: bool) {
         *lock(&self.anchor_conflict) = conflict;
+    }
+
+    /// Sets the anchor as of this block. Strict signing confirms only a log that contains it.
+    pub fn set_anchor(&self, block: u64, anchor: Option<ChainAnchor>) {
+        *lock(&self.anchor) = (block, anchor);
+    }
+
+    /// The anchor, if any. `None` until it has been read at this node's newest block.
+    pub(crate) fn anchor(&self) -> Option<Option<ChainAnchor>> {
+        let newest = self.read(|it| it.block);
+        let (block, anchor) = *lock(&self.anchor);
+        (block >= newest).then_some(anchor)
     }
 
     pub(crate) fn has_anchor_conflict(&self) -> bool {

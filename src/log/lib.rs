@@ -47,8 +47,8 @@ pub use archive::{ArchiveError, ArchiveStatus};
 pub use backup::{Backup, RestoredLog};
 pub use confidence::Distrust;
 pub use fencing::{
-    Before, Fence, FenceState, MemberListAt, Mute, Now, Peer, Promise, Refusal, RequestHead,
-    RequestKind, VoterSets, check_request,
+    Before, ChainAnchor, Fence, FenceState, MemberListAt, Mute, Now, Peer, Promise, Refusal,
+    RequestHead, RequestKind, VoterSets, check_request,
 };
 pub use files::Files;
 #[doc(hidden)]

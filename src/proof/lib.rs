@@ -10,6 +10,8 @@ pub mod json;
 mod note;
 mod operation;
 mod signed_read;
+#[doc(hidden)]
+pub mod strict;
 #[cfg(test)]
 mod tests;
 #[doc(hidden)]

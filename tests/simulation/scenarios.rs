@@ -20,6 +20,7 @@ mod repair;
 mod replication;
 mod require_leader;
 mod rounds;
+mod signing;
 mod starvation;
 
 use crate::client::Client;

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 pub struct SigningStatus {
     /// This node runs with `--strict-signing`.
     pub strict: bool,
-    /// For a client that pins the processors and the quorum, if every voter is strict. Other clients tolerate none.
+    /// For a client whose policy asks for that, if every voter is strict. Other clients tolerate none.
     pub compromised_nodes_tolerated: u64,
     /// Why this node signs no checkpoint now. Null if it does.
     pub refusal: Option<String>,

@@ -5,6 +5,7 @@ use super::level::LOG_TAG;
 use super::repair::{Fetch, Fetched};
 use super::types::LogId;
 use serde::{Deserialize, Serialize};
+pub use synod_proof::strict::Memory;
 use synod_proof::{Checkpoint, Contradiction, Signature};
 use synod_wire::{Hash, Term, Token};
 
@@ -75,14 +76,6 @@ pub struct Health {
     pub is_refilling: bool,
     /// It runs on a damaged log, and may count as a lost disk after a restart.
     pub is_damaged: bool,
-}
-
-/// Whether a voter can tell that its log contains every checkpoint that it has helped to sign.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Memory {
-    Intact,
-    /// It has restarted, and the others have not confirmed its log.
-    Lost,
 }
 
 /// Raises `cold_starts` by one if it has this value, at feature level 3. Several voters may ask for the same step.

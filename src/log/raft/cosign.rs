@@ -25,8 +25,9 @@ const RETRY_MIN: Duration = Duration::from_millis(5);
 const RETRY_MAX: Duration = Duration::from_millis(250);
 /// The result of a round for a note, good or bad, is reused for this long.
 const NOTE_INTERVAL: Duration = Duration::from_secs(1);
-/// How long a note waits for the other voters once it has a majority. A reader may know only some of the keys.
-const NOTE_GRACE: Duration = Duration::from_millis(100);
+/// How long a round waits for more than a majority, as a note and strict signing want. A note's reader may know only some
+/// of the keys.
+const GRACE: Duration = Duration::from_millis(100);
 /// How long the voters beyond a checkpoint's majority have to sign it, for a caller that does not count some signers.
 const FURTHER_DEADLINE: Duration = Duration::from_secs(2);
 
@@ -128,7 +129,10 @@ impl Log {
         mut signed: Arc<SignedCheckpoint>,
         skipped: &[Token],
     ) -> Arc<SignedCheckpoint> {
-        let (checkpoint, majority) = (signed.checkpoint, signed.voters.len() / 2 + 1);
+        let (checkpoint, wanted) = (
+            signed.checkpoint,
+            self.0.signatures_wanted(signed.voters.len()),
+        );
         let signers = Vec::from_iter(signed.signatures.iter().map(|it| it.token));
         let mut count = signers.iter().filter(|it| !skipped.contains(it)).count();
         let mut answers = FuturesUnordered::new();
@@ -140,7 +144,7 @@ impl Log {
             }
         }
         let deadline = Instant::now() + FURTHER_DEADLINE;
-        while count < majority
+        while count < wanted
             && let Ok(Some((voter, answer))) = timeout_at(deadline, answers.next()).await
         {
             if let Some(answer) = answer
@@ -164,6 +168,7 @@ impl Log {
         deadline: Duration,
     ) -> Result<ProvenOperation, CheckpointError> {
         let signed = self.checkpoint(id.index, deadline).await?;
+        let signed = self.signed_besides(signed, &[]).await;
         let (operation, inclusion) = self.prove_operation(id, signed.checkpoint.size).await?;
         Ok(ProvenOperation {
             operation,
@@ -265,6 +270,14 @@ impl Collector {
 }
 
 impl Inner {
+    /// A client that survives a compromised node needs more than a majority of an odd number of voters.
+    fn signatures_wanted(&self, voters: usize) -> usize {
+        match lock(&self.strict).is_some() {
+            true => synod_proof::strict::quorum(voters).min(voters),
+            false => voters / 2 + 1,
+        }
+    }
+
     /// The note has no Ed25519 signatures unless `as_note` is set.
     async fn round(&self, as_note: bool) -> Result<SignedNote, String> {
         let collector = &self.collector;
@@ -327,8 +340,10 @@ impl Inner {
                 Err(why) => failures.push(format!("Node {}: {why}", voter.token)),
             }
         }
-        let grace = Instant::now() + NOTE_GRACE;
-        while as_note && let Ok(Some((voter, answer))) = timeout_at(grace, answers.next()).await {
+        let (wanted, grace) = (self.signatures_wanted(voters.len()), Instant::now() + GRACE);
+        while (as_note || signed.len() < wanted)
+            && let Ok(Some((voter, answer))) = timeout_at(grace, answers.next()).await
+        {
             signed.extend(check(voter, answer).ok().map(|it| (voter.token, it)));
         }
         Ok(assemble(*checkpoint, voters, &signed))

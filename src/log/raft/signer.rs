@@ -4,7 +4,7 @@
 //! leader that has just resigned still needs its last checkpoint.
 
 use super::error::refuse_stopped;
-use super::strict::UNCONFIRMED;
+use super::strict::{Strict, UNCONFIRMED};
 use super::{Inner, Log};
 use crate::checkpoints::{Applied, RECENT_MAX};
 use crate::fencing::Refusal;
@@ -43,7 +43,7 @@ impl Log {
         let size = *self.0.out.applied.index.borrow();
         match self.0.own_entry(size) {
             Ok((_, Memory::Intact)) => None,
-            Ok((_, Memory::Lost)) => Some(UNCONFIRMED.to_owned()),
+            Ok((_, Memory::Lost | Memory::Earlier)) => Some(UNCONFIRMED.to_owned()),
             Err(Refusal::NotDone(why)) => Some(why),
             Err(why) => Some(why.to_string()),
         }
@@ -104,7 +104,7 @@ impl Inner {
             )));
         }
         let memory = strict.as_mut().map_or(Ok(Memory::Intact), |strict| {
-            strict.see(self.out.fence.voter_keys());
+            strict.see(&self.out.fence);
             strict.check(&recent, &applied)
         });
         Ok((
@@ -115,6 +115,7 @@ impl Inner {
 
     pub(super) fn sign(&self, size: u64, as_note: bool) -> Result<Cosignature, Refusal> {
         let (applied, Memory::Intact) = self.own_entry(size)? else {
+            lock(&self.strict).iter().for_each(Strict::hurry);
             return Err(Refusal::NotDone(UNCONFIRMED.to_owned()));
         };
         let (keys, recent) = (self.signing_keys()?, &self.out.applied.checkpoints);

@@ -1,27 +1,38 @@
-//! Strict signing: a voter signs one growing history, also across restarts and snapshots.
+//! Strict signing: a voter signs one growing history, also across restarts, snapshots and changes of the voters.
 //!
-//! Two majorities of an even number of voters share two of them, and so an honest one. All signed checkpoints between
-//! two cold starts therefore lie on one history. `docs/design/compromised-node.md` has the argument.
+//! Any two sets of signers that a client accepts share two voters, and so an honest one. All such checkpoints between two
+//! cold starts therefore lie on one history. `docs/design/compromised-node.md` has the argument.
 
 use super::{Inner, Log};
 use crate::checkpoints::{Applied, Recent};
-use crate::fencing::Refusal;
+use crate::fencing::{Fence, Refusal};
 use crate::format::audit::{Audit, CountColdStart, Finding, Memory};
 use crate::format::level::FeatureLevel;
 use crate::runtime;
 use crate::util::lock;
+use futures_util::stream::{FuturesUnordered, StreamExt};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
+use synod_proof::strict::{Claim, Past, confirmations_needed};
+use synod_proof::{Checkpoint, Voter};
 use synod_wire::{SessionPublic, Term, Token};
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep, timeout};
 
 const INTERVAL: Duration = Duration::from_millis(200);
+/// The pause between two attempts to get confirmed while somebody waits for a signature.
+const INTERVAL_MIN: Duration = Duration::from_millis(5);
 const WRITE_WITHIN: Duration = Duration::from_secs(2);
+/// How long a session waits for silent voters before it asks for a cold start, which stopped applications must approve.
+const COLD_START_AFTER: Duration = Duration::from_secs(10);
+/// The leader counts no cold start if a majority signs within this time.
+const SIGN_WITHIN: Duration = Duration::from_millis(500);
 /// The log lags behind the chain, so this many earlier lists of voters still count.
 const LISTS_MAX: usize = 64;
 
-pub(super) const UNCONFIRMED: &str = "too few other voters have confirmed this node's log since it started. Start \
-    or replace the missing voters. If all are running below feature level 3, run synod upgrade";
+pub(super) const UNCONFIRMED: &str = "too few other voters have confirmed this node's log since it started or the \
+    voters changed. Start or replace the missing voters. If all are running below feature level 3, run synod upgrade";
 const UNSEEN: &str = "the log's voters are not those that this node has seen on the chain";
 const UNPROVED: &str = "this node has installed a snapshot, and has no proof yet that it extends the earlier log. If \
     this lasts after the Merkle leaves are fetched, the log has forked: restart this node";
@@ -35,7 +46,7 @@ const UNPROVED: &str = "this node has installed a snapshot, and has no proof yet
 pub enum Rule {
     /// A new session signs only after a quorum of the other voters has confirmed its log.
     Restart,
-    /// The confirmation of another new session counts only once the log has counted a cold start.
+    /// A session that too few voters can confirm signs only once the log has counted a cold start.
     ColdStart,
     /// An installed snapshot must extend what this session had applied.
     Snapshot,
@@ -47,9 +58,15 @@ pub enum Rule {
 pub(super) struct Strict {
     /// This session signs checkpoints from this size on.
     signs_from: Option<u64>,
+    /// The size at which the list of voters began under which this session is confirmed.
+    listed_at: u64,
+    /// This session had been confirmed before it lost the proof of a snapshot.
+    has_signed: bool,
+    /// The lists that this node has seen on the chain.
     lists: VecDeque<BTreeMap<Token, SessionPublic>>,
-    /// The number of installed snapshots, and the cold starts at the first entry since then that lists this session.
-    listed_at: Option<(u64, u64)>,
+    /// Since when only a cold start could have confirmed this session.
+    stuck_since: Option<Instant>,
+    wake: Arc<Notify>,
     #[cfg(all(feature = "simulation", debug_assertions))]
     waived: Option<Rule>,
 }
@@ -67,8 +84,15 @@ impl Strict {
         true
     }
 
-    pub(super) fn see(&mut self, voters: BTreeMap<Token, SessionPublic>) {
-        if self.lists.back() != Some(&voters) {
+    /// Asks for a confirmation at once.
+    pub(super) fn hurry(&self) {
+        self.wake.notify_one();
+    }
+
+    /// Records the contract's voters. Those before the first election may be too few to contain two honest ones.
+    pub(super) fn see(&mut self, fence: &Fence) {
+        let voters = fence.voter_keys();
+        if self.lists.back() != Some(&voters) && fence.read(|it| it.term) != Term(0) {
             if self.lists.len() == LISTS_MAX {
                 self.lists.pop_front();
             }
@@ -78,9 +102,12 @@ impl Strict {
 
     /// This node may sign the entry if its memory is intact. After an error it may not even confirm it to others.
     pub(super) fn check(&self, recent: &Recent, entry: &Applied) -> Result<Memory, &'static str> {
-        let voters = || entry.epoch.voters.iter().map(|it| (&it.token, &it.session));
-        if self.enforces(Rule::VoterList) && !self.lists.iter().rev().any(|list| voters().eq(list))
-        {
+        let is_seen = self
+            .lists
+            .iter()
+            .rev()
+            .any(|list| is_list(&entry.epoch.voters, list));
+        if self.enforces(Rule::VoterList) && !is_seen {
             return Err(UNSEEN);
         }
         match self.signs_from {
@@ -89,6 +116,7 @@ impl Strict {
                 Err("the entry precedes this session's confirmation")
             }
             _ if recent.unproved.is_some() && self.enforces(Rule::Snapshot) => Err(UNPROVED),
+            Some(_) if entry.epoch.listed_at > self.listed_at => Ok(Memory::Earlier),
             Some(_) | None => Ok(Memory::Intact),
         }
     }
@@ -98,12 +126,14 @@ impl Log {
     /// Turns on strict signing. Call it once, before [`Self::sign_with`], with the contract's term at this session's
     /// registration.
     pub fn sign_strictly(&self, registered_term: Term) {
-        *lock(&self.0.strict) = Some(Strict {
+        let strict = Strict {
             // Nothing can have been signed before the first election.
             signs_from: (registered_term == Term(0)).then_some(0),
             ..Strict::default()
-        });
-        runtime::spawn(run(Arc::downgrade(&self.0)));
+        };
+        let wake = Arc::clone(&strict.wake);
+        *lock(&self.0.strict) = Some(strict);
+        runtime::spawn(run(Arc::downgrade(&self.0), wake));
     }
 
     /// Whether [`Self::sign_strictly`] was called.
@@ -123,7 +153,11 @@ impl Log {
         self.ensure_level(FeatureLevel::V3)
             .map_err(Refusal::NotDone)?;
         self.0.accepts_writes()?;
-        if self.signs_strictly() && self.0.log_state(|state| state.cold_starts) == entry.0 {
+        let is_due =
+            || self.signs_strictly() && self.0.log_state(|state| state.cold_starts) == entry.0;
+        // The voter that asks may only lack a link to one of the others.
+        let size = *self.0.out.applied.index.borrow();
+        if is_due() && self.checkpoint(size, SIGN_WITHIN).await.is_err() && is_due() {
             self.append(vec![Ok(entry.encode())], WRITE_WITHIN)
                 .await
                 .remove(0)?;
@@ -134,55 +168,120 @@ impl Log {
         Ok(())
     }
 
-    /// Asks the other voters whether they have this node's newest checkpoint. It lists this session, so no earlier
-    /// session of this node signs anything that extends it.
+    /// Asks the other voters whether they have this node's newest checkpoint, unless it may sign that already.
     async fn confirm_session(&self) -> Option<()> {
         let (log, recent) = (&self.0, &self.0.out.applied.checkpoints);
-        let session = log.signing_keys().ok()?.session.public();
-        let (installs, first, size) = {
+        let (installs, size, counted_before) = {
             let recent = lock(recent);
-            let first = recent.iter().find(|it| it.lists(log.token, session))?;
+            let size = recent.newest()?.checkpoint().size;
+            (recent.installs, size, recent.listing()?.cold_starts)
+        };
+        let (entry, memory) = log.own_entry(size).ok()?;
+        let (own, voters) = (entry.checkpoint(), &entry.epoch.voters);
+        let (lists, has_signed, is_counted) = {
+            let (strict, recent) = (lock(&log.strict), lock(recent));
+            let strict = strict.as_ref().filter(|_| memory != Memory::Intact)?;
+            recent
+                .listing()
+                .filter(|it| it.size == entry.epoch.listed_at)?;
+            let is_counted = own.cold_starts > counted_before || !strict.enforces(Rule::ColdStart);
             (
-                recent.installs,
-                first.checkpoint(),
-                recent.newest()?.checkpoint().size,
+                recent.lists_since(strict.listed_at),
+                strict.has_signed,
+                is_counted,
             )
         };
-        let (entry, _) = log.own_entry(size).ok()?;
-        let own = entry.checkpoint();
-        let is_counted = {
-            let mut strict = lock(&log.strict);
-            let strict = strict.as_mut()?;
-            strict.listed_at.take_if(|(at, _)| *at != installs);
-            let (_, before) = *strict
-                .listed_at
-                .get_or_insert((installs, first.cold_starts));
-            own.cold_starts > before || !strict.enforces(Rule::ColdStart)
+        let claim = Claim {
+            own: *voters.iter().find(|it| it.token == log.token)?,
+            voters,
+            past: match (memory, &lists) {
+                (Memory::Earlier, Some(lists)) => Past::Lists(lists),
+                (Memory::Earlier, None) => Past::History,
+                _ if has_signed => Past::Forgotten {
+                    has_seen_later_list: !is_list(voters, &log.out.fence.voter_keys()),
+                },
+                _ => Past::Nothing,
+            },
+            has_anchor: self.contains_anchor(&own).await,
+            is_counted,
         };
-        let voters: Vec<Token> = entry.epoch.voters.iter().map(|it| it.token).collect();
-        let others = voters.len() - 1;
-        let needed = confirmations_needed(voters.len());
-        let answers = log.audit(voters, &Audit::Checkpoint(size)).await;
-        let [intact, lost] = [Memory::Intact, Memory::Lost].map(|wanted| {
-            let agrees = |it: &Finding| matches!(it, Finding::Checkpoint(found, memory) if **found == own && *memory == wanted);
-            answers.iter().filter(|(_, it)| agrees(it)).count()
-        });
-        if intact >= needed || is_counted && intact + lost >= needed {
-            let is_current = lock(recent).accept(installs);
-            if is_current {
-                lock(&log.strict).as_mut()?.signs_from = Some(size);
-                tracing::info!(
-                    size,
-                    "the other voters have confirmed this node's log, so it signs checkpoints"
-                );
+        let reports = self.reports(&claim, &own).await;
+        if !claim.is_confirmed(&reports) {
+            return self
+                .ask_for_cold_start(&claim, &reports, own.cold_starts)
+                .await;
+        }
+        let mut strict = lock(&log.strict);
+        let strict = strict.as_mut().filter(|_| lock(recent).accept(installs))?;
+        (strict.signs_from, strict.listed_at) = (Some(size), entry.epoch.listed_at);
+        strict.stuck_since = None;
+        if memory == Memory::Lost {
+            tracing::info!(
+                size,
+                "the other voters have confirmed this node's log, so it signs checkpoints"
+            );
+        }
+        Some(())
+    }
+
+    async fn contains_anchor(&self, own: &Checkpoint) -> bool {
+        match self.0.out.fence.anchor() {
+            None => false,
+            Some(Some(it)) if own.recovery_term <= it.mined_in => {
+                it.size <= own.size && self.root_at(it.size).await == Ok(it.root)
             }
-        } else if intact + lost >= needed && others - lost < needed {
-            // Waiting for the silent voters would not help.
-            let entry = CountColdStart(own.cold_starts);
-            match log.out.fence.read(|state| state.leader)? {
-                leader if leader == log.token => self.count_cold_start(entry).await.ok()?,
-                leader => drop(log.audit(vec![leader], &Audit::CountColdStart(entry)).await),
+            Some(_) => true,
+        }
+    }
+
+    /// The other voters that have this checkpoint. It does not wait for more than the claim needs.
+    async fn reports(&self, claim: &Claim<'_, Voter>, own: &Checkpoint) -> Vec<(Voter, Memory)> {
+        let request = &Audit::Checkpoint(own.size);
+        let ask = |it: Voter| async move { (it, self.0.audit(vec![it.token], request).await) };
+        let mut answers = FuturesUnordered::from_iter(claim.voters.iter().copied().map(ask));
+        let mut reports = Vec::new();
+        while !claim.is_confirmed(&reports)
+            && let Some((voter, answer)) = answers.next().await
+        {
+            if let [(_, Finding::Checkpoint(found, memory))] = &answer[..]
+                && **found == *own
+            {
+                reports.push((voter, *memory));
             }
+        }
+        reports
+    }
+
+    async fn ask_for_cold_start(
+        &self,
+        claim: &Claim<'_, Voter>,
+        reports: &[(Voter, Memory)],
+        count: u64,
+    ) -> Option<()> {
+        let log = &self.0;
+        let stuck_for = {
+            let mut strict = lock(&log.strict);
+            let since = &mut strict.as_mut()?.stuck_since;
+            *since = claim
+                .could_start_cold(reports)
+                .then(|| since.unwrap_or_else(Instant::now));
+            since.as_ref()?.elapsed()
+        };
+        let is_silent =
+            |it: &&Voter| **it != claim.own && reports.iter().all(|(voter, _)| voter != *it);
+        let silent = claim
+            .voters
+            .iter()
+            .filter(is_silent)
+            .map(|it| (*it, Memory::Intact));
+        let may_wait = claim.is_confirmed(&as_if_confirmed(reports.iter().copied().chain(silent)));
+        if may_wait && stuck_for < COLD_START_AFTER {
+            return None;
+        }
+        let entry = CountColdStart(count);
+        match log.out.fence.read(|state| state.leader)? {
+            leader if leader == log.token => self.count_cold_start(entry).await.ok()?,
+            leader => drop(log.audit(vec![leader], &Audit::CountColdStart(entry)).await),
         }
         Some(())
     }
@@ -208,31 +307,45 @@ impl Log {
                 size,
                 "the leaves at this node's earlier root are pruned, so the other voters have to confirm its log"
             );
-            lock(&self.0.strict).as_mut()?.signs_from = None;
+            let mut strict = lock(&self.0.strict);
+            let strict = strict.as_mut()?;
+            (strict.signs_from, strict.has_signed) = (None, true);
         }
         (found == Ok(root) && lock(recent).accept(installs)).then_some(())
     }
 }
 
-/// As many other voters as a majority has, or all of them.
-fn confirmations_needed(voters: usize) -> usize {
-    voters.saturating_sub(1).min(voters / 2 + 1)
+fn is_list(voters: &[Voter], on_chain: &BTreeMap<Token, SessionPublic>) -> bool {
+    voters
+        .iter()
+        .map(|it| (&it.token, &it.session))
+        .eq(on_chain)
+}
+
+/// The reports once every voter that remembers its history is confirmed under the newest list.
+fn as_if_confirmed(reports: impl Iterator<Item = (Voter, Memory)>) -> Vec<(Voter, Memory)> {
+    let confirm = |(voter, memory)| match memory {
+        Memory::Intact | Memory::Earlier => (voter, Memory::Intact),
+        Memory::Lost => (voter, Memory::Lost),
+    };
+    reports.map(confirm).collect()
 }
 
 /// Runs until the log is closed or dropped.
-async fn run(log: Weak<Inner>) {
+async fn run(log: Weak<Inner>, wake: Arc<Notify>) {
     loop {
-        tokio::time::sleep(INTERVAL).await;
-        let Some(log) = log.upgrade().filter(|log| !*log.closed.borrow()) else {
+        sleep(INTERVAL_MIN).await;
+        timeout(INTERVAL, wake.notified()).await.ok();
+        let Some(log) = log.upgrade().filter(|log| !*log.closed.borrow()).map(Log) else {
             return;
         };
-        let is_confirmed = lock(&log.strict).as_mut().is_some_and(|strict| {
-            strict.see(log.out.fence.voter_keys());
+        let remembers = lock(&log.0.strict).as_mut().is_some_and(|strict| {
+            strict.see(&log.0.out.fence);
             strict.signs_from.is_some()
         });
-        match is_confirmed {
-            true => Log(log).prove_snapshot().await,
-            false => Log(log).confirm_session().await,
-        };
+        if remembers {
+            log.prove_snapshot().await;
+        }
+        log.confirm_session().await;
     }
 }

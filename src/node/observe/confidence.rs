@@ -25,10 +25,8 @@ fn describe(token: Token, why: Distrust) -> String {
 pub(crate) fn status(log: &Log) -> SigningStatus {
     let mut status = SigningStatus::default();
     (status.strict, status.refusal) = (log.signs_strictly(), log.signing_refusal());
-    // Two majorities of an odd number of voters may share only the liar.
     let voters = log.with_state(|state| state.log.voters().len());
-    status.compromised_nodes_tolerated =
-        u64::from(status.strict && voters >= 4 && voters.is_multiple_of(2));
+    status.compromised_nodes_tolerated = u64::from(status.strict && voters >= 3);
     for (token, why) in log.distrusted() {
         let mut member = Distrusted::default();
         (member.token_id, member.reason, member.detail) =

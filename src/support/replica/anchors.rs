@@ -17,7 +17,7 @@ use sender::Sender;
 use std::sync::Arc;
 use std::time::Duration;
 use synod_election::{AnchorCheck, Cluster};
-use synod_log::{Fence, Log, Status, runtime};
+use synod_log::{ChainAnchor, Fence, Log, Status, runtime};
 use synod_wire::{ChainView, Hash, Token};
 use tokio::task::{JoinHandle, coop};
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
@@ -63,6 +63,8 @@ pub(crate) struct Anchors {
     /// Why this node's last attempt failed.
     error: Option<String>,
     facts: Facts,
+    /// The log's cold starts, and the applied index at which this process first saw them rise to that number.
+    counted: Option<(u64, u64)>,
 }
 
 /// What remains of a shutdown after [`Anchors::stop`].
@@ -87,6 +89,7 @@ impl Anchors {
         let options = options?;
         // Until the anchor is read, it can have any size.
         log.require_root_at(Some(0));
+        fence.set_anchor(0, None);
         let (log, contracts) = (log.clone(), Arc::clone(contracts));
         Some(Self {
             token,
@@ -102,6 +105,7 @@ impl Anchors {
             sending: None,
             error: None,
             facts: Facts::default(),
+            counted: None,
         })
     }
 
@@ -121,6 +125,12 @@ impl Anchors {
         let Some(anchor) = self.read_anchor(view, host) else {
             return cluster.set_anchor_check(AnchorCheck::Unread);
         };
+        let for_log = anchor.map(|it| ChainAnchor {
+            size: it.size,
+            root: it.root,
+            mined_in: it.term,
+        });
+        self.fence.set_anchor(view.block.number, for_log);
         self.observe(now, view, anchor, !cluster.mute().may_speak());
         let asked = anchor.map(|anchor| self.question(anchor, cluster));
         let needed = asked.and_then(Question::needed_root);
@@ -199,10 +209,15 @@ impl Anchors {
             };
             let mut terms = state.log.term.iter().chain(state.log.terms.iter().rev());
             let cold_start = terms.find(|term| !term.voted_muted.is_empty());
+            // Strict signing counts cold starts within a term too.
+            let counted = self.counted.get_or_insert((state.log.cold_starts, 0));
+            if counted.0 != state.log.cold_starts {
+                *counted = (state.log.cold_starts, applied.size);
+            }
             (
                 applied,
                 first.map(|term| term.time_ms),
-                cold_start.map_or(0, |term| term.index),
+                cold_start.map_or(0, |term| term.index).max(counted.1),
             )
         });
         let position = |Anchored {

@@ -74,8 +74,6 @@ pub(crate) fn update_fence(
         let beat = beat.filter(|beat| !beat.muted && health != Health::Failed)?;
         Some((token, beat.committed))
     });
-    let voters = active().filter(|m| m.seated);
-    fence.set_voter_keys(voters.map(|m| (m.token, m.session)).collect());
     fence.update(|state| {
         also(state);
         state.term = cluster.highest_term();
@@ -97,6 +95,9 @@ pub(crate) fn update_fence(
             until_ms: p.until_ms,
         });
     });
+    // They follow the block, so that strict signing never pairs new voters with an earlier anchor.
+    let voters = active().filter(|m| m.seated);
+    fence.set_voter_keys(voters.map(|m| (m.token, m.session)).collect());
 }
 
 /// Tells the core whom the log distrusts, and the log whether an election explains failed writes.

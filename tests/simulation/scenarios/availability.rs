@@ -1,11 +1,12 @@
 //! Every node fails now and then, whatever the others do, as in `benches/overlapping_faults.py`. The cluster has to
 //! commit for most of the time in which a majority runs. `SIMULATION_LOG=info` shows each pause.
 
+use super::signing::{signed, strict};
 use crate::client::Client;
 use crate::replica::Input;
 use crate::scheduler::{chance, now_ms, random, sleep_ms};
 use crate::workload::every;
-use crate::world::{Config, World, simulate};
+use crate::world::{Config, World, simulate, world};
 use futures_util::future::join_all;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -99,6 +100,85 @@ async fn sample(world: &World, end_ms: u64, counts: &Cell<(u64, u64)>) {
     }
 }
 
+/// Gives every node its faults until this time.
+async fn fail_until(world: &World, end_ms: u64) {
+    let partitions = Partitions::default();
+    let faults = world.tokens().into_iter().map(async |node| {
+        while now_ms() < end_ms {
+            sleep_ms(random(1_000..=25_000)).await;
+            if now_ms() < end_ms {
+                fail(world, node, &partitions).await;
+            }
+        }
+    });
+    join_all(faults).await;
+}
+
+/// Writes like a volume, which needs signatures too. With strict signing it also waits until a cold start is anchored.
+async fn commit_signed(node: Token, cold_start: &Cell<(u64, u64)>) -> Option<()> {
+    let world = world();
+    Client::at(node).put("key", 8, 0).await.ok()?;
+    let checkpoint = signed(&world, node).await?;
+    if world.config.strict_signing && checkpoint.cold_starts > cold_start.get().0 {
+        cold_start.set((checkpoint.cold_starts, world.replica(node)?.store.root().0));
+    }
+    let requested = cold_start.get().1;
+    (world.chain.anchor.get().map_or(0, |it| it.size) >= requested).then_some(())
+}
+
+/// Prints the share of all the time in which a volume commits, and returns it in percent.
+fn signing_percent(config: fn() -> Config) -> u64 {
+    let counts = Rc::new(Cell::new([0; 4]));
+    for seed in 0..8 {
+        let counts = counts.clone();
+        let outcome = simulate(seed, config, async move |world| {
+            let (last_ms, cold_start) = (Rc::new(Cell::new(0)), Rc::new(Cell::default()));
+            for node in world.tokens() {
+                let shared = (last_ms.clone(), cold_start.clone());
+                every(250, move || {
+                    let (last_ms, cold_start) = shared.clone();
+                    async move {
+                        commit_signed(node, &cold_start)
+                            .await
+                            .map(|()| last_ms.set(now_ms()))
+                    }
+                });
+            }
+            let end_ms = now_ms() + RUN_MS;
+            let sample = async {
+                while now_ms() < end_ms {
+                    sleep_ms(SAMPLE_MS).await;
+                    let is_recent = |at_ms| now_ms() - at_ms <= PAUSE_MS;
+                    let states = [
+                        true,
+                        has_majority(world),
+                        is_recent(world.history.last_commit_ms.get()),
+                        is_recent(last_ms.get()),
+                    ];
+                    counts.update(|it| std::array::from_fn(|at| it[at] + u64::from(states[at])));
+                }
+            };
+            tokio::join!(fail_until(world, end_ms), sample);
+            world.verify().await;
+            let healed_ms = now_ms();
+            world
+                .until("a signed commit", async || last_ms.get() > healed_ms)
+                .await;
+        });
+        assert_eq!(outcome.violation, None, "seed {seed}");
+    }
+    let [_, majority, plain, signed] = counts.get().map(|it| 100 * it / counts.get()[0]);
+    let Config {
+        nodes,
+        strict_signing,
+        ..
+    } = config();
+    println!(
+        "{nodes} voters, strict {strict_signing}: majority {majority} %, puts {plain} %, volume {signed} %"
+    );
+    signed
+}
+
 /// The share of the time with a majority in which the cluster commits, in percent.
 fn committing_percent(nodes: u64) -> u64 {
     let counts = Rc::new(Cell::new((0, 0)));
@@ -119,16 +199,8 @@ fn committing_percent(nodes: u64) -> u64 {
                         Client::at(node).put("key", 8, 0).await
                     });
                 }
-                let (end_ms, partitions) = (now_ms() + RUN_MS, Partitions::default());
-                let faults = world.tokens().into_iter().map(async |node| {
-                    while now_ms() < end_ms {
-                        sleep_ms(random(1_000..=25_000)).await;
-                        if now_ms() < end_ms {
-                            fail(world, node, &partitions).await;
-                        }
-                    }
-                });
-                tokio::join!(join_all(faults), sample(world, end_ms, &counts));
+                let end_ms = now_ms() + RUN_MS;
+                tokio::join!(fail_until(world, end_ms), sample(world, end_ms, &counts));
                 world.verify().await;
             },
         );
@@ -149,4 +221,26 @@ fn three_voters_commit_for_most_of_the_time_with_a_majority() {
 #[ignore = ".ci/full soak"]
 fn five_voters_commit_for_most_of_the_time_with_a_majority() {
     assert!(committing_percent(5) >= 75);
+}
+
+#[test]
+#[ignore = ".ci/full soak"]
+fn a_volume_commits_under_overlapping_faults_of_five_plain_voters() {
+    let plain = || Config {
+        strict_signing: false,
+        ..strict(5)
+    };
+    assert!(signing_percent(plain) >= 1);
+}
+
+#[test]
+#[ignore = ".ci/full soak"]
+fn a_volume_commits_under_overlapping_faults_of_four_strict_voters() {
+    assert!(signing_percent(|| strict(4)) >= 1);
+}
+
+#[test]
+#[ignore = ".ci/full soak"]
+fn a_volume_commits_under_overlapping_faults_of_six_strict_voters() {
+    assert!(signing_percent(|| strict(6)) >= 1);
 }

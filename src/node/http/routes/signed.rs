@@ -55,13 +55,15 @@ pub(super) fn skipped_signers(headers: &HeaderMap) -> Result<Vec<Token>, String>
     tokens.map_err(|_| "The header synod-skip-signers must list token ids".to_owned())
 }
 
-/// Adds other voters' signatures in place of the skipped ones.
+/// Adds other voters' signatures in place of the skipped ones, and those that strict signing wants beyond a majority.
 pub(super) async fn besides(
     node: &NodeBackend,
     signed: Arc<SignedCheckpoint>,
     skipped: &[Token],
 ) -> Arc<SignedCheckpoint> {
-    let log = (!skipped.is_empty()).then(|| node.replica_for(true).ok().map(|it| Log::clone(&it)));
+    let may_lack =
+        !skipped.is_empty() || node.config.strict_signing && !signed.voters.len().is_multiple_of(2);
+    let log = may_lack.then(|| node.replica_for(true).ok().map(|it| Log::clone(&it)));
     match log.flatten() {
         Some(log) => log.signed_besides(signed, skipped).await,
         None => signed,
