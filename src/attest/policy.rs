@@ -117,6 +117,8 @@ pub struct ClientPolicy {
     pub policy: Policy,
     /// The fewest different processors that must sign.
     pub signer_quorum: Option<usize>,
+    /// Whether an answer needs so many strict signers that one of them may lie. Only guard and the sidecar read it.
+    pub survive_compromised_node: bool,
 }
 
 impl From<Policy> for ClientPolicy {
@@ -124,6 +126,7 @@ impl From<Policy> for ClientPolicy {
         Self {
             policy,
             signer_quorum: None,
+            survive_compromised_node: false,
         }
     }
 }

@@ -203,12 +203,14 @@ impl Client {
         let attempt = |node: Arc<Node>| async move {
             let proof = transport.ask(&node, request).await?;
             let (operation, signed) = answer::verify(&proof, request, config)?;
-            let signed = signers.verify(&signed, transport, &node, config).await?;
+            let signed = signers
+                .verify((&signed, &proof.signed), transport, &node, config)
+                .await?;
             let voters = proof.signed.voters.len();
             let count = count_signers(&signed, voters, &config.policy, config.signer_quorum);
             Ok(Answer {
                 operation: operation.clone(),
-                tolerated: count.tolerated,
+                tolerated: count.tolerated.max(config.survive_compromised_node.into()),
                 proof,
             })
         };

@@ -31,6 +31,9 @@ pub struct Config {
     pub min_signers: usize,
     /// The fewest different processors that must sign an answer. Without it, one broken processor can be a majority.
     pub signer_quorum: Option<usize>,
+    /// Accepts an answer only from more than (n + 1) / 2 of the n voters, and at least three. Each needs its own
+    /// processor, and `strict-signing` in its measured file. One compromised node then cannot roll a counter back.
+    pub survive_compromised_node: bool,
     /// Refuses counters that were last written in an earlier epoch, or without a MAC. Never lower or remove it.
     pub min_key_epoch: Option<KeyEpoch>,
     /// Whether an application adds a MAC to its writes, and checks it. It is on by default. Without it, a single
@@ -59,6 +62,7 @@ impl Config {
     ) -> Self {
         Self {
             signer_quorum: policy.signer_quorum,
+            survive_compromised_node: policy.survive_compromised_node,
             ..Self::new(nodes, chain_id, contract, policy.policy)
         }
     }
@@ -75,6 +79,7 @@ impl Config {
             log_id: None,
             min_signers: 2,
             signer_quorum: None,
+            survive_compromised_node: false,
             min_key_epoch: None,
             authenticate_writes: true,
             accepted_recovery: Term(0),

@@ -16,7 +16,7 @@ use std::sync::Mutex;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 use synod_attest::Document;
 use synod_attest::policy::follow::Boot;
-use synod_proof::{VOTERS_MAX, Voter};
+use synod_proof::{SignedCheckpoint, VOTERS_MAX, Voter, strict};
 use synod_receipt::{Signer, count_signers, distinct_instances, verify_signer};
 
 #[derive(Default)]
@@ -47,15 +47,30 @@ fn now() -> u64 {
     now.unwrap_or_default().as_secs()
 }
 
+/// Applies [`Config::survive_compromised_node`], for a contract with `current` voters and a checkpoint with `listed`.
+fn check_tolerance<'a>(
+    signers: impl IntoIterator<Item = &'a Signer>,
+    current: usize,
+    listed: usize,
+    config: &Config,
+) -> Result<(), String> {
+    let describe = |it: &'a Signer| Some((&it.verdict.platform()?.ppid_hash, it.signs_strictly));
+    match strict::check_signers(signers.into_iter().filter_map(describe), current, listed) {
+        Err(why) if config.survive_compromised_node => Err(why.to_string()),
+        Ok(()) | Err(_) => Ok(()),
+    }
+}
+
 impl Signers {
-    /// Asks `node` for the evidence of each signer that has no current verdict.
+    /// Returns the signers that count. It asks `node` for the evidence of each one that has no current verdict.
     pub(crate) async fn verify(
         &self,
-        voters: &[Voter],
+        (voters, signed): (&[Voter], &SignedCheckpoint),
         transport: &Transport,
         node: &Node,
         config: &Config,
     ) -> Result<Vec<Signer>, Error> {
+        let listed = signed.voters.len();
         if let Some(follower) = transport.follower() {
             let count = following::Count {
                 signers: self,
@@ -63,6 +78,7 @@ impl Signers {
                 transport,
                 node,
                 config,
+                listed,
             };
             return count.verify(voters).await;
         }
@@ -81,6 +97,8 @@ impl Signers {
                 count.processors
             )));
         }
+        // The other voters may sign again soon.
+        check_tolerance(&signers, listed, listed, config).map_err(Error::Unavailable)?;
         match distinct_instances(&signers) {
             true => Ok(signers),
             false => Err(Error::Untrusted(

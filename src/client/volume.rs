@@ -1,10 +1,12 @@
 //! A named counter with objects beside it, for the storage engine of `synod guard`.
 //!
 //! Answers about the counter are verified like a [`Client`]'s, but not judged: the caller decides what a recovery, a
-//! cold start or a conflict means. Everything else is as good as the one attested node that gives it.
+//! cold start or a conflict means. Anchors and backups may need several witnesses. Everything else is as good as the
+//! one attested node that gives it.
 
 mod link;
 mod objects;
+mod witnesses;
 
 pub use synod_proof::volume::Summary as VolumeSummary;
 
@@ -22,6 +24,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use synod_proof::volume::{Anchor, BODY_BYTES_MAX, Commit, Committed, Get, Stage};
 use synod_proof::{CounterAction, CounterOutcome, CounterRequest, ProvenOperation};
+use synod_receipt::Signer;
 use synod_wire::{Hash, Term};
 
 /// How long a node waits for an anchor, or for a listing of the backups.
@@ -95,7 +98,7 @@ pub struct VolumeAnswer {
     pub available_bytes: u64,
 }
 
-/// One node's view of the anchor.
+/// The anchor, according to one node or to two signers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct VolumeAnchor {
     /// The newest mined anchor covers the log up to this index. It is 0 until the node has checked one.
@@ -104,7 +107,7 @@ pub struct VolumeAnchor {
     pub history: History,
 }
 
-/// One node's view of the scheduled backups. A position is the contract's term and a log index.
+/// The scheduled backups, according to one node or to three signers. A position is the contract's term and a log index.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum VolumeBackups {
     /// The node cannot list the backups at present.
@@ -118,13 +121,6 @@ pub enum VolumeBackups {
         /// The listed backups, newest first.
         retained: Vec<(u64, u64)>,
     },
-}
-
-#[derive(serde::Deserialize)]
-struct BackupPositions {
-    now: (u64, u64),
-    complete_to: (u64, u64),
-    retained: Vec<(u64, u64)>,
 }
 
 /// A volume of the client's application. Clones share their connections.
@@ -179,6 +175,10 @@ impl Volume {
 
     /// A signed read of the counter.
     pub async fn read(&self) -> Result<VolumeReading, Error> {
+        Ok(self.read_with_signers().await?.0)
+    }
+
+    async fn read_with_signers(&self) -> Result<(VolumeReading, Vec<Signer>), Error> {
         let request = &CounterRequest::read(self.client.app(), &self.name, random());
         request.check().map_err(invalid)?;
         let path = &format!("/counters/{}?nonce={}", self.name, request.nonce);
@@ -187,11 +187,11 @@ impl Volume {
             let (status, body) = session.channel.get(path, headers, ANSWER_MAX).await?;
             let proof = serde_json::from_slice(&body)
                 .map_err(|_| problem(session.channel.url(), status, &body))?;
-            self.verify(&session, &proof, request).await?;
-            Ok(proof)
+            let signers = self.verify(&session, &proof, request).await?;
+            Ok((proof, signers))
         };
-        let proof = self.commits.retry(Duration::ZERO, attempt).await?;
-        Ok(self.interpret(&proof).await?.0)
+        let (proof, signers) = self.commits.retry(Duration::ZERO, attempt).await?;
+        Ok((self.interpret(&proof).await?.0, signers))
     }
 
     /// Writes the counter and changes the objects. It may have taken effect after any error.
@@ -265,6 +265,9 @@ impl Volume {
     /// for an anchor, and waits two seconds for it.
     pub async fn anchors(&self, cover: Option<u64>) -> Result<Option<VolumeAnchor>, Error> {
         let path = &format!("/volumes/anchor?index={}", cover.unwrap_or(0));
+        if self.needs_witnesses() {
+            return self.witnessed_anchor(path, cover.unwrap_or(0)).await;
+        }
         let attempt = |session: Arc<Session>| async move {
             let answer = self
                 .commits
@@ -297,22 +300,24 @@ impl Volume {
 
     /// Returns the log positions of the retained scheduled backups.
     pub async fn backup_positions(&self) -> Result<VolumeBackups, Error> {
+        let path = "/volumes/backup-positions";
         let attempt = |session: Arc<Session>| async move {
-            let path = "/volumes/backup-positions";
             let answer = self
                 .commits
                 .fetch(&session, Method::GET, path, Bytes::new());
-            let positions: Option<BackupPositions> =
-                serde_json::from_slice(&answer.await?).map_err(|_| malformed(&session))?;
-            Ok(
-                positions.map_or(VolumeBackups::Unknown, |it| VolumeBackups::Known {
-                    now: it.now,
-                    complete_to: it.complete_to,
-                    retained: it.retained,
-                }),
-            )
+            serde_json::from_slice(&answer.await?).map_err(|_| malformed(&session))
         };
-        self.commits.retry(NODE_WAIT, attempt).await
+        let positions = match self.needs_witnesses() {
+            true => self.witnessed_backups(path).await?,
+            false => self.commits.retry(NODE_WAIT, attempt).await?,
+        };
+        Ok(
+            positions.map_or(VolumeBackups::Unknown, |it| VolumeBackups::Known {
+                now: it.now,
+                complete_to: it.complete_to,
+                retained: it.retained,
+            }),
+        )
     }
 
     async fn commit(&self, write: &VolumeWrite) -> Result<Commit, Error> {
@@ -343,11 +348,11 @@ impl Volume {
         session: &Session,
         proof: &ProvenOperation,
         request: &CounterRequest,
-    ) -> Result<(), Error> {
+    ) -> Result<Vec<Signer>, Error> {
         let (config, transport, signers) = self.client.parts();
         let (_, voters) = answer::verify(proof, request, config)?;
-        let verified = signers.verify(&voters, transport, &session.node, config);
-        verified.await.map(drop)
+        let verified = signers.verify((&voters, &proof.signed), transport, &session.node, config);
+        verified.await
     }
 
     /// Reads a verified answer.

@@ -161,7 +161,11 @@ pub fn read_policy(
 ) -> Result<(ClientPolicy, Option<ContractRule>, Option<u64>), PolicyRefused> {
     let mut parsed = read::any_file(text)?;
     let (rule, from_block) = (parsed.node.contract.take(), parsed.follow_from_block.take());
-    let client = parsed.for_client()?;
+    let survive_compromised_node = std::mem::take(&mut parsed.survive_compromised_node);
+    let client = ClientPolicy {
+        survive_compromised_node,
+        ..parsed.for_client()?
+    };
     let why = match (from_block, rule) {
         (Some(_), None) => "follow_from_block needs contract_delay_s. Set it to the nodes' delay",
         // A listed hash would pass without the contract, even after its removal.
@@ -300,6 +304,14 @@ mod tests {
             ..Policy::default()
         };
         assert!(!allows(&pinned, r#"{"key_provider_id":"ab"}"#));
+    }
+
+    #[test]
+    fn only_guard_and_the_sidecar_read_the_protection_from_a_compromised_node() {
+        const TEXT: &str = "Survive-Compromised-Node = 'yes'";
+        assert!(read_policy(TEXT).unwrap().0.survive_compromised_node);
+        assert!(!read_policy("").unwrap().0.survive_compromised_node);
+        assert!(NodePolicy::from_toml(TEXT).is_err() && ClientPolicy::from_toml(TEXT).is_err());
     }
 
     #[test]

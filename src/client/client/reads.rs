@@ -28,7 +28,9 @@ impl Client {
         let attempt = |node: Arc<Node>| async move {
             let answer = transport.read(&node, request).await?;
             let voters = answer::verify_read(&answer, self.app(), request, config)?;
-            signers.verify(&voters, transport, &node, config).await?;
+            signers
+                .verify((&voters, &answer.proof.signed), transport, &node, config)
+                .await?;
             Ok(answer)
         };
         let answer = Box::pin(transport.retry(attempt)).await?;

@@ -191,7 +191,9 @@ impl Sessions {
         let answer: ProvenOperation =
             serde_json::from_slice(&body).map_err(|_| problem(channel.url(), status, &body))?;
         let (_, signed_by) = answer::verify(&answer, &request, config)?;
-        signers.verify(&signed_by, transport, &node, config).await?;
+        signers
+            .verify((&signed_by, &answer.signed), transport, &node, config)
+            .await?;
         if !channel.is_among(&answer.signed.voters).await? {
             return Err(Error::Unavailable(format!(
                 "{} is not a voter",

@@ -3,12 +3,13 @@
 //! A voter may not count yet, because its processor is inside the delay. A node stops collecting signatures at a
 //! majority, so the client asks it to collect others in place of that voter's.
 
-use super::{Signers, now};
+use super::{Signers, check_tolerance, now};
 use crate::config::Config;
 use crate::error::Error;
 use crate::transport::{Follower, Node, Snapshot, Transport};
 use std::sync::PoisonError;
 use synod_attest::Document;
+use synod_attest::policy::follow::Voters;
 use synod_proof::Voter;
 use synod_receipt::Signer;
 use synod_wire::{SessionPublic, Token};
@@ -20,6 +21,8 @@ pub(super) struct Count<'a> {
     pub transport: &'a Transport,
     pub node: &'a Node,
     pub config: &'a Config,
+    /// The number of voters that the checkpoint names.
+    pub listed: usize,
 }
 
 impl Count<'_> {
@@ -61,7 +64,7 @@ impl Count<'_> {
         };
         let verified = passed.len();
         if let Some(voters) = self.follower.latest().map(|it| it.voters.clone()) {
-            passed.retain(|it| voters.seated.contains(&(it.token.0, it.session.0)));
+            passed.retain(|it| self.counts(&voters, it));
         }
         // Also without a majority: if every voter stayed skipped, no node could add a signature that counts.
         self.transport.stop_skipping(&passed);
@@ -80,7 +83,15 @@ impl Count<'_> {
         }
     }
 
+    fn counts(&self, voters: &Voters, signer: &Signer) -> bool {
+        voters.seated.contains(&(signer.token.0, signer.session.0))
+            && (signer.signs_strictly || !self.config.survive_compromised_node)
+    }
+
     fn check(&self, snapshot: &Snapshot, signers: &[Signer]) -> Result<(), String> {
+        let voters = &snapshot.voters;
+        let current = signers.iter().filter(|it| self.counts(voters, it));
+        check_tolerance(current, voters.seated.len(), self.listed, self.config)?;
         let signers = signers.iter().filter_map(|it| {
             let processor = it.verdict.platform()?.ppid_hash.as_str();
             Some(((it.token.0, it.session.0), processor))

@@ -26,6 +26,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use synod_attest::document::DOCUMENT_MAX;
 use synod_attest::{Document, Policy};
 use synod_proof::Voter;
+use synod_receipt::Signer;
 use synod_wire::{Incarnation, SessionPublic, Token};
 use tokio::net::TcpStream;
 use tokio::task::JoinHandle;
@@ -84,10 +85,16 @@ pub(crate) struct Lost {
 pub(crate) struct Channel {
     link: Link,
     /// The node at the other end, by its evidence.
-    peer: (Token, SessionPublic),
+    peer: Peer,
     dialer: Arc<Dialer>,
     renewal: JoinHandle<()>,
     idle: upload::Idle,
+}
+
+struct Peer {
+    token: Token,
+    session: SessionPublic,
+    processor: String,
 }
 
 /// A connection whose peer may not be verified yet.
@@ -128,7 +135,7 @@ impl Channel {
     }
 
     pub(crate) fn token(&self) -> Token {
-        self.peer.0
+        self.peer.token
     }
 
     pub(crate) fn is_open(&self) -> bool {
@@ -136,9 +143,25 @@ impl Channel {
     }
 
     pub(crate) async fn is_among(&self, voters: &[Voter]) -> Result<bool, Error> {
-        let is_listed = |peer| voters.iter().any(|it| (it.token, it.session) == peer);
+        let is_listed = |peer: &Peer| {
+            voters
+                .iter()
+                .any(|it| (it.token, it.session) == (peer.token, peer.session))
+        };
+        self.has_peer(is_listed).await
+    }
+
+    /// Whether the connection ends in this signer. A broken processor can name another's session key in its evidence.
+    pub(crate) async fn leads_to(&self, signer: &Signer) -> Result<bool, Error> {
+        let processor = signer.verdict.platform().map(|it| &it.ppid_hash);
+        let is_signer =
+            |peer: &Peer| peer.session == signer.session && Some(&peer.processor) == processor;
+        self.has_peer(is_signer).await
+    }
+
+    async fn has_peer(&self, is_wanted: impl Fn(&Peer) -> bool) -> Result<bool, Error> {
         // A node that registers again gets a new session key.
-        Ok(is_listed(self.peer) || is_listed(self.link.verify(&self.dialer).await?.0))
+        Ok(is_wanted(&self.peer) || is_wanted(&self.link.verify(&self.dialer).await?.0))
     }
 
     /// Sends a request once. Only the path and the query of its URI count.
@@ -228,7 +251,7 @@ impl Link {
     }
 
     /// Returns the peer, and the lifetime of the verdict.
-    async fn verify(&self, dialer: &Dialer) -> Result<((Token, SessionPublic), Duration), Error> {
+    async fn verify(&self, dialer: &Dialer) -> Result<(Peer, Duration), Error> {
         let claimed = self.document("/evidence").await?.statement.binding;
         let (token, session) = (Token(claimed.token), SessionPublic(claimed.session_public));
         // Unlike the registered document, this one has current collateral.
@@ -265,7 +288,15 @@ impl Link {
         let lifetime_s = policy
             .verdict_lifetime_s
             .min(platform.collateral_until.saturating_sub(now));
-        Ok(((token, session), Duration::from_secs(lifetime_s)))
+        let processor = platform.ppid_hash.clone();
+        Ok((
+            Peer {
+                token,
+                session,
+                processor,
+            },
+            Duration::from_secs(lifetime_s),
+        ))
     }
 
     /// Verifies the peer again whenever its verdict expires. Returns when that fails.

@@ -48,6 +48,8 @@ pub(super) struct Nodes {
     volume: synod_client::Volume,
     /// That of the newest answer.
     history: Mutex<Option<synod_client::History>>,
+    /// The digest of this process's last successful write. A write that builds on another one claims the volume.
+    written: Mutex<Option<[u8; 32]>>,
     summary: Mutex<Option<VolumeSummary>>,
     /// This copy is stopping cleanly, so its writes name no holder.
     is_leaving: AtomicBool,
@@ -75,6 +77,7 @@ impl Nodes {
             volume: synod_client::Volume::new(&session.client, &session.counter),
             session: Arc::clone(session),
             history: Mutex::default(),
+            written: Mutex::default(),
             summary: Mutex::new(summary),
             is_leaving: AtomicBool::new(false),
             staging: Mutex::new(Staging::Unknown),
@@ -165,6 +168,20 @@ impl Nodes {
         }))
     }
 
+    /// The two steps by which a write survives a compromised node together with a cold start.
+    fn prepare(&self, write: &Write<'_>) -> Result<(), Error> {
+        // A node can replay the write on a fork with the same number of cold starts, unless an anchor rules that out.
+        let known = write.last.map_or(History::default(), |it| it.written);
+        if known != write.history {
+            self.anchor(self.read()?.index, write.history)?;
+        }
+        let written = *lock(&self.written);
+        if written.is_none() || written != write.last.map(|it| it.digest) {
+            self.retry(async || self.volume.refresh_voters().await)?;
+        }
+        Ok(())
+    }
+
     async fn ask_for_backups(&self) -> Result<Backups, synod_client::Error> {
         let position = |(term, index)| Position { term, index };
         Ok(match self.volume.backup_positions().await? {
@@ -233,6 +250,9 @@ impl Cluster for Nodes {
     }
 
     fn write(&self, write: &Write) -> Result<Answer, Error> {
+        if self.volume.needs_witnesses() {
+            self.prepare(write)?;
+        }
         let request = VolumeWrite {
             last: write.last.map(|it| (it.value, Hash(it.digest))),
             recovery_term: write.history.recovery_term,
@@ -255,6 +275,14 @@ impl Cluster for Nodes {
                 Err(why) if why.is_transient() => return Err(why),
                 Err(why) => return self.after_refusal(write).await?.ok_or(why),
             };
+            if answer
+                .reading
+                .counter
+                .as_ref()
+                .is_some_and(|it| it.digest == request.digest)
+            {
+                *lock(&self.written) = Some(write.digest);
+            }
             Ok(Answer {
                 reading: self.check(answer.reading)?,
                 is_full: answer.is_full,
@@ -312,12 +340,13 @@ impl Cluster for Nodes {
             }
             if reported.elapsed() > ANCHOR_REPORT_INTERVAL {
                 tracing::info!(
-                    "waiting until the takeover is anchored. Check the chain and the leader's gas"
+                    "waiting until the takeover or the cold start is anchored. Check the chain and the leader's gas"
                 );
                 reported = Instant::now();
             }
         }
-        Ok(())
+        // A majority of five can replace the anchor, unless four of them sign the next write.
+        self.retry(async || self.volume.refresh_voters().await)
     }
 
     fn has_anchors(&self) -> Result<bool, Error> {

@@ -217,6 +217,9 @@ fn policy(name: &str, client: &Client, review: &mut Review) {
         ),
     };
     review.say("policy", accepts);
+    if rules.survive_compromised_node {
+        review.say("", "survives one compromised node");
+    }
     review.say("", format!("SHA-256 {}", hex::encode(Sha256::digest(text))));
     if policy.insecure_simulator_root.is_some() {
         review.say("", "SIMULATED: it protects nothing");
