@@ -5,11 +5,13 @@ The nodes run in a mount namespace whose /proc/meminfo reports 1 GiB. The check 
 reaches that, less a reserve for the kernel. SYNOD_BINARY names the program.
 """
 
+import contextlib
 import json
 import os
 import subprocess
 import sys
 import tempfile
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 
 import clusters
@@ -74,17 +76,23 @@ def check(cluster: Cluster, threads: ThreadPoolExecutor) -> None:
     check_memory(cluster, f"{READERS} reads of all keys beside {STALLED_READERS} stalled ones, and an event for all")
 
 
-def main() -> None:
+@contextlib.contextmanager
+def with_memory(memory_bytes: int) -> Iterator[None]:
+    """Starts this script again in a mount namespace, whose /proc/meminfo then reports so much memory."""
     if sys.argv[1:] != ["--in-namespace"]:
         clusters.synod_binary()  # The compiler must not run in the namespace.
         user = [] if os.geteuid() == 0 else ["--map-root-user"]
-        os.execvp("unshare", ["unshare", "--mount", *user, sys.executable, __file__, "--in-namespace"])
-    allow_many_files()
+        os.execvp("unshare", ["unshare", "--mount", *user, sys.executable, sys.argv[0], "--in-namespace"])
     with tempfile.NamedTemporaryFile("w") as meminfo:
-        print(f"MemTotal: {MEMORY_BYTES >> 10} kB", file=meminfo, flush=True)
+        print(f"MemTotal: {memory_bytes >> 10} kB", file=meminfo, flush=True)
         subprocess.run(["mount", "--bind", meminfo.name, "/proc/meminfo"], check=True)
-        with ThreadPoolExecutor(WRITERS) as threads, clusters.synod() as cluster:
-            check(cluster, threads)
+        yield
+
+
+def main() -> None:
+    allow_many_files()
+    with with_memory(MEMORY_BYTES), ThreadPoolExecutor(WRITERS) as threads, clusters.synod() as cluster:
+        check(cluster, threads)
 
 
 if __name__ == "__main__":

@@ -32,19 +32,20 @@ class Deployment:
         self.synod("deploy", "--init", "simulator")
         self.file: Json = tomllib.loads(Path("deploy.toml").read_text())
         self.file["backup"] = SCHEDULE
+        self.file["node"] = {str(it): {"host": str(it)} for it in HOSTS[:voters]}
         if binary != SYNOD:
             # As in that release's files for real providers.
             self.file["options"] = {"anchor-reserve": True}
-        if voters == 5:
+        else:
             # This is how `synod deploy --init` sets up a cluster at a real provider.
             self.synod("deploy", "--init", "dstack", "real.toml")
-            real = tomllib.loads(Path("real.toml").read_text())
-            self.file |= {"options": real["options"], "node": {it: {"host": it} for it in real["node"]}}
+            self.file["options"] = tomllib.loads(Path("real.toml").read_text())["options"]
         self.tokens = len(self.nodes)
         # The host that has been unused for longest comes first, so that the clients' first addresses stay dead.
         self.free_hosts = [str(it) for it in HOSTS[self.tokens :]]
         self.plan = ""
         self.apply()
+        assert ("survive_compromised_node = true" in (FILES / "follow.toml").read_text()) == (voters == 4)
         self.contract: str = json.loads((FILES / "state.json").read_text())["contract"]
         os.environ.update(SYNOD_CONTRACT=self.contract, SYNOD_RPC=f"http://127.0.0.1:{PORT}", SYNOD_KEY=OWNER_KEY)
 
@@ -136,14 +137,22 @@ class Deployment:
                     return int(process.name)
         raise AssertionError(f"node {node} does not run")
 
-    def destroy(self, node: str) -> str:
-        """Returns the name of the VM."""
+    def leader(self) -> str:
+        return str(until("a leader", lambda: [node for node, it in self.statuses().items() if it["is_leader"]])[0])
+
+    def power_off(self, node: str) -> None:
+        """It stays down until the next deployment."""
         folder, pid = self.folder(node), self.pid(node)
-        vm = json.loads((folder / "vm.json").read_text())
         os.kill(pid, signal.SIGSTOP)
         run("env", f"--chdir={FILES}", self.program, "deploy", "simulated-vmm", "stop", folder.name)
         os.kill(pid, signal.SIGKILL)
         until("the VM to stop", lambda: not json.loads((folder / "guest.json").read_text())["is_running"])
+
+    def destroy(self, node: str) -> str:
+        """Returns the name of the VM."""
+        folder = self.folder(node)
+        vm = json.loads((folder / "vm.json").read_text())
+        self.power_off(node)
         shutil.rmtree(folder)
         return str(vm["name"])
 

@@ -1,7 +1,9 @@
 """What happens to a cluster in a year. To add an operation, write its function and add it to `TABLE`."""
 
 import json
+import os
 import random
+import re
 import shutil
 import signal
 import time
@@ -12,11 +14,14 @@ from random import Random
 
 from deployment import FILES, HOSTS
 from harness import clusters
-from harness.tools import run, until
+from harness.tools import ROOT, run, until
 from workload import Workload
 from world import EVERYONE, TOKEN_HOLDERS, World
 
-VOTERS = range(3, 6)
+# After a node is added or removed. Protected applications would need every one of three.
+VOTERS = range(4, 7)
+KEYSTORE = " --keystore owner.json"
+GUIDE = ROOT / "docs/start/production.md"
 
 
 def upgrade(world: World, rng: Random) -> None:
@@ -170,8 +175,52 @@ def crash_node(world: World, rng: Random) -> None:
 
 
 def crash_leader(world: World, _: Random) -> None:
+    world.deployment.kill([world.deployment.leader()])
+
+
+def crash_beside_dead_node(world: World, rng: Random) -> None:
+    """Of four strict voters, too few can confirm the restarted one. The running copy goes on after the cold start."""
     deployment = world.deployment
-    deployment.kill(until("a leader", lambda: [node for node, it in deployment.statuses().items() if it["is_leader"]]))
+    if len(deployment.nodes) == 3:
+        add_host(world, rng)
+    dead, crashed = rng.sample(list(deployment.nodes), 2)
+    before = deployment.incarnations()[crashed]
+    deployment.power_off(dead)
+    os.kill(deployment.pid(crashed), signal.SIGKILL)
+    until(f"node {crashed}", lambda: deployment.get(crashed, "/status")["incarnation"] > before)
+    world.guestbook.check()
+    deployment.apply()
+
+
+def convict_leader(world: World, rng: Random) -> None:
+    """The leader signs two histories, and the owner replaces it with the commands of the production guide."""
+    deployment = world.deployment
+    liar = deployment.leader()
+    witness = rng.choice([it for it in deployment.nodes if it != liar])
+    socket = deployment.folder(liar) / "data/control.sock"
+    until("a lie", lambda: run("curl", "-sSf", "-XPOST", "--unix-socket", socket, "http://localhost/control/lie"))
+
+    def is_replaced() -> bool:
+        status = deployment.get(witness, "/status")
+        convicted = [str(it["token_id"]) for it in status["signing"]["distrusted"] if it["reason"] == "contradiction"]
+        return convicted == [liar] and status["leader_token"] not in (None, int(liar))
+
+    until("the conviction", is_replaced)
+    world.guestbook.check()
+    blocks = re.findall(r"run by tests/lifecycle/operations.py -->\n```sh\n(.*?)```", GUIDE.read_text(), re.DOTALL)
+    # The simulator needs no key, and nobody answers a question here.
+    evict, replace = (it.replace("owner.json\n", "owner.json --yes\n").replace(KEYSTORE, "") for it in blocks)
+    evict = re.sub(r"LIAR=.*", f"LIAR={liar} WITNESS={witness}", evict)
+    # A proof from the simulator verifies with exit code 3.
+    shell = f'synod() {{ {deployment.program} "$@" || [ "$1$?" = verify3 ]; }}; export SYNOD_DEPLOYMENT={FILES}\n'
+    run("sh", "-ec", shell + evict)
+    table = deployment.nodes.pop(liar)
+    deployment.await_health()
+    deployment.free_hosts.append(table["host"])
+    deployment.nodes[liar] = {"host": deployment.free_hosts.pop(0)}
+    deployment.deploy("--plan")
+    run("sh", "-ec", shell + replace)
+    until("the new node's acquittal", lambda: not deployment.get(witness, "/status")["signing"]["distrusted"])
 
 
 def crash_guard(world: World, _: Random) -> None:
@@ -303,6 +352,8 @@ TABLE = [
     Operation(undo_mistake),
     Operation(crash_node),
     Operation(crash_leader),
+    Operation(crash_beside_dead_node, interrupts=EVERYONE),
+    Operation(convict_leader),
     Operation(crash_guard),
     Operation(upgrade_application),
     Operation(move_application),
@@ -317,14 +368,16 @@ ALL = {it.run.__name__: it for it in TABLE}
 
 
 def first_voters(seed: int, is_released: bool) -> int:
-    return 5 if seed % 3 == 0 and not is_released else 3
+    if is_released:
+        return 3
+    return 5 if seed % 3 == 0 else 4
 
 
 def random_order(seed: int, length: int, voters: int) -> list[str]:
     """Draws from shuffled decks, so that a long order has every operation."""
     rng, deck, order = random.Random(seed), [], []
     while len(order) < length:
-        if drawn := next((it for it in deck if voters + it.added_voters in VOTERS), None):
+        if drawn := next((it for it in deck if not it.added_voters or voters + it.added_voters in VOTERS), None):
             deck.remove(drawn)
             voters += drawn.added_voters
             order.append(drawn.run.__name__)

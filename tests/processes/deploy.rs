@@ -7,6 +7,7 @@ mod quotas;
 mod receipts;
 mod restore;
 mod s3;
+mod strict;
 mod undo;
 mod wallet;
 
@@ -39,7 +40,13 @@ impl Project {
         })
     }
 
+    /// Three nodes, which cost less to run.
     async fn init(&self, line: &str) -> Result<()> {
+        self.init_template(line).await?;
+        self.edit("\n[node.4]\nhost = \"4\"\n", "")
+    }
+
+    async fn init_template(&self, line: &str) -> Result<()> {
         self.run(line, 0).await?;
         self.edit(
             "delay = \"5s\"",
@@ -147,7 +154,7 @@ async fn three_commands_lead_to_a_guarded_application() -> Result<()> {
         .context("no commands")?;
     let lines = Vec::from_iter(block.lines().take_while(|line| *line != "```"));
     let [init, deploy, guard] = lines[..].try_into()?;
-    project.init(init).await?;
+    project.init_template(init).await?;
     project.run("synod deploy", 1).await?;
     project.has_paid_for(0, 0).await?;
     project.run(&format!("{deploy} --timeout 90"), 0).await?;
@@ -173,11 +180,11 @@ async fn three_commands_lead_to_a_guarded_application() -> Result<()> {
     let plan = project.run("synod deploy --timeout 90", 0).await?;
     ensure!(plan.contains("--top-up"), "{plan}");
     project.run("synod deploy --top-up", 1).await?;
-    project.has_paid_for(FIRST_TRANSACTIONS, 3).await?;
+    project.has_paid_for(FIRST_TRANSACTIONS + 3, 4).await?;
     for _ in 0..2 {
         let plan = project.run(&format!("{DEPLOY} --top-up"), 0).await?;
         ensure!(!plan.contains("--top-up"), "{plan}");
-        project.has_paid_for(FIRST_TRANSACTIONS + 3, 3).await?;
+        project.has_paid_for(FIRST_TRANSACTIONS + 7, 4).await?;
     }
     // The owner's commands need no key on the simulator.
     for (line, code, expected) in [
@@ -192,7 +199,7 @@ async fn three_commands_lead_to_a_guarded_application() -> Result<()> {
         let text = project.run(&format!("synod {line} {KV}"), code).await?;
         ensure!(text.contains(expected), "{text}");
     }
-    project.has_paid_for(FIRST_TRANSACTIONS + 4, 3).await
+    project.has_paid_for(FIRST_TRANSACTIONS + 8, 4).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -219,7 +226,8 @@ async fn kills_during_every_kind_of_change_lose_nothing_and_pay_once() -> Result
         ),
         ("kms-epoch = 0", "kms-epoch = 1", "--restart-all", 7, 3),
         ("host = \"3\"", "host = \"5\"", "", 3, 3),
-        ("[node.1]", "[node.4]\nhost = 4\n[node.1]", "", 3, 4),
+        // The fourth node also brings a compose file with strict signing.
+        ("[node.1]", "[node.4]\nhost = 4\n[node.1]", "", 5, 4),
     ] {
         let policy = project.read("deploy/policy.toml")?;
         project.edit(old, new)?;

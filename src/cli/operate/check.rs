@@ -23,6 +23,7 @@ const NODES_MAX: usize = 100;
 const NODES: &str = "nodes";
 const LEADER: &str = "leader";
 const LEVEL: &str = "feature level";
+const TRUST: &str = "trust";
 const FOLLOWERS: &str = "followers";
 const INCREMENT: &str = "increment";
 const EVERYWHERE: &str = "everywhere";
@@ -110,7 +111,7 @@ async fn look(nodes: &[Client], writes: bool, progress: Progress) -> Vec<Finding
     let asked = nodes.len() as u64;
     let all = if writes { asked + 2 } else { asked };
     let (mut seen, mut silent, mut listed, mut first) = (Vec::new(), Vec::new(), Vec::new(), None);
-    let mut level = None;
+    let (mut level, mut tolerated) = (None, Vec::new());
     for (done, api) in (0..).zip(nodes) {
         progress.step(done, all, &format!("asking {}", api.address()));
         match Page::fetch(api).await {
@@ -118,6 +119,7 @@ async fn look(nodes: &[Client], writes: bool, progress: Progress) -> Vec<Finding
                 let status = page.full.status.clone();
                 // A node that is catching up may still show an earlier level.
                 level = level.max(page.full.feature_level);
+                tolerated.extend(page.signing.map(|it| it.compromised_nodes_tolerated));
                 seen.push(Seen { api, status });
                 listed.extend(page.conditions.clone());
                 first.get_or_insert((api, page.full));
@@ -132,6 +134,7 @@ async fn look(nodes: &[Client], writes: bool, progress: Progress) -> Vec<Finding
         conditions::add_passed(&mut found, api, status).await;
     }
     found.extend(level.map(feature_level));
+    found.extend(tolerated.into_iter().min().map(trust));
     let leader = match leader {
         Ok(leader) if writes => leader,
         hidden => {
@@ -149,6 +152,16 @@ async fn look(nodes: &[Client], writes: bool, progress: Progress) -> Vec<Finding
     );
     found.extend(counted_everywhere(&seen, leader).await);
     found
+}
+
+fn trust(compromised_nodes_tolerated: u64) -> Finding {
+    let detail = match compromised_nodes_tolerated {
+        0 => {
+            "every node is trusted. Four or six voters with strict signing survive a compromised one"
+        }
+        _ => "signed answers survive one compromised node, if the client's policy asks for that",
+    };
+    Finding::good(TRUST, detail)
 }
 
 /// A lower level is only a warning, because an upgrade stays there until the owner trusts the new release.

@@ -4,7 +4,7 @@ use super::findings::Finding;
 use serde::Deserialize;
 use synod_api::Client;
 use synod_api::client::Error;
-use synod_api::types::{Condition, FullStatus};
+use synod_api::types::{Condition, FullStatus, SigningStatus};
 
 const ANCHOR: &str = "anchor";
 const HASHES: &str = "allowed hashes";
@@ -16,6 +16,7 @@ pub(super) struct Page {
     pub full: FullStatus,
     #[serde(default)]
     pub conditions: Vec<Condition>,
+    pub signing: Option<SigningStatus>,
 }
 
 impl Page {

@@ -161,11 +161,13 @@ impl Run<'_> {
     }
 
     async fn deploy_contract(&mut self) -> Result<()> {
+        let nodes = self.cluster.spec.nodes.len();
         let params = DeployParams {
             owner: self.cluster.owner,
             kms_root: self.cluster.kms.root,
             allowed_apps: Vec::new(),
-            founders: self.cluster.spec.nodes.len().min(3) as u64,
+            // With strict signing, the founders must be enough to confirm all others at once.
+            founders: nodes.min(3).max(nodes / 2 + 1) as u64,
             max_nodes: NODES_MAX,
             max_lifetime_s: LIFETIME_S,
         };
@@ -398,6 +400,7 @@ impl Run<'_> {
                 "node {node} is catching up"
             );
             super::history::ensure_fetched(&self.cluster, node, url).await?;
+            nodes::ensure_signs(folder, node, url).await?;
             Ok(true)
         })
         .await?;
@@ -413,6 +416,10 @@ impl Run<'_> {
         }
         let record_number = async || super::evaluation::record(&mut self.cluster).await;
         until(self.timeout, record_number).await?;
+        until(self.timeout, async || {
+            super::strict::record(&mut self.cluster).await
+        })
+        .await?;
         let block = self.cluster.chain()?.head().await?.number;
         let record = following::next(self.cluster.journal.following, spec.delay_s, block);
         self.cluster.journal.following = following::is_wanted(&self.cluster).then_some(record);

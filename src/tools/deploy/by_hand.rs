@@ -34,6 +34,7 @@ pub(super) fn tasks(cluster: &Cluster<'_>, facts: &Facts, steps: &[Step]) -> Res
             "Give the new {dir}/policy.toml to clients that pin it, if any, before the first node restarts or joins."
         ));
     }
+    tasks.extend(super::strict::task(cluster));
     let served = BTreeSet::from_iter(facts.served_gateways.values());
     for gateway in &served - &spec.nodes.values().map(|it| &it.gateway).collect() {
         tasks.push(format!(

@@ -2,7 +2,7 @@
 
 use super::cluster::Cluster;
 use super::file::Kind;
-use super::{evaluation, following, nodes, release};
+use super::{evaluation, following, nodes, release, strict};
 use anyhow::{Context, Result};
 use std::collections::BTreeSet;
 use synod_chain::pinned::Entry;
@@ -26,7 +26,10 @@ pub(super) fn write_policy(cluster: &Cluster<'_>, outdated: &BTreeSet<Entry>) ->
         .as_ref()
         .map_or(usize::MAX, |it| it.gateways.len());
     let signers = serving.min(cluster.spec.nodes.len());
-    policy += &format!("signer_quorum = {}\n", signers / 2 + 1);
+    policy += &format!(
+        "signer_quorum = {}\n",
+        strict::signer_quorum(cluster, signers)
+    );
     if kms_ids.len() == 1 {
         policy += &format!("kms_root = \"{}\"\n", cluster.kms.root);
     }

@@ -1,4 +1,4 @@
-//! The defaults that are part of the compose file: `anchor-pause` and authenticated variables.
+//! The defaults that are part of the compose file: `anchor-pause`, `strict-signing` and authenticated variables.
 //!
 //! A cluster of an earlier release gets them with its next upgrade. Until then it keeps its compose file, so that a new
 //! version of this command can repair the cluster without waiting for the upgrade delay.
@@ -8,7 +8,7 @@ use super::file::{Setting, Spec};
 use super::journal::{Folder, Journal};
 use super::manifest::Format;
 use super::release::{Kms, Release};
-use super::{changes, quotas, secrets};
+use super::{changes, quotas, secrets, strict};
 use anyhow::Result;
 
 const PAUSE: &str = "anchor-pause";
@@ -21,6 +21,7 @@ pub(super) fn apply(
     journal: &Journal,
     kms: &Kms,
 ) -> Result<String> {
+    strict::continue_from(spec, folder, journal)?;
     let mut earlier = spec.clone();
     earlier
         .variables
@@ -32,6 +33,7 @@ pub(super) fn apply(
         *spec = earlier;
         return Ok(api_token);
     }
+    strict::by_default(spec);
     spec.replaces_reserve = pause_by_default(spec);
     secrets::load(&mut spec.variables, folder, journal)
 }
@@ -60,6 +62,7 @@ fn is_served(spec: &Spec, folder: &Folder, journal: &Journal, kms: &Kms) -> Resu
 pub(super) fn with_defaults(spec: &Spec) -> Spec {
     let mut spec = spec.clone();
     pause_by_default(&mut spec);
+    strict::by_default(&mut spec);
     let is_checked = spec.variables.is_wanted.unwrap_or(true);
     spec.variables.secret = is_checked.then(|| "placeholder".to_owned());
     spec

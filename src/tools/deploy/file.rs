@@ -92,6 +92,8 @@ pub(super) struct Spec {
     pub settings: Vec<Setting>,
     /// The file has `anchor-reserve`, but `settings` has `anchor-pause` in its place.
     pub replaces_reserve: bool,
+    /// The file turns `strict-signing` off, but `settings` keeps it for one more run.
+    pub defers_plain_signing: bool,
     /// Keys that replace those of `app-compose.json`. Null removes one.
     pub compose_keys: BTreeMap<String, Value>,
     pub simulator: Simulator,
@@ -191,6 +193,11 @@ pub fn kind(text: &str) -> Result<Kind> {
         "phala" => Ok(Kind::Phala),
         _ => bail!("write simulator, dstack or phala"),
     }
+}
+
+#[cfg(test)]
+pub(super) fn three_simulated_nodes() -> String {
+    template(Kind::Simulator).replace("[node.4]\nhost = \"4\"", "")
 }
 
 pub(super) fn template(kind: Kind) -> &'static str {

@@ -106,6 +106,9 @@ fn policy(cluster: &Cluster<'_>, contract: Address, following: Following) -> Str
         "{HEADER}contract_delay_s = {}\nfollow_from_block = {}\n",
         following.delay_s, following.from_block
     );
+    if cluster.journal.survives_compromised_node {
+        policy += "survive_compromised_node = true\n";
+    }
     let pinned = release::policy(cluster.spec, contract, &BTreeSet::new(), &BTreeSet::new());
     let is_followed = |line: &str| FOLLOWED.iter().any(|key| line.starts_with(key));
     policy.extend(pinned.split_inclusive('\n').filter(|it| !is_followed(it)));

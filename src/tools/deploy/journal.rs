@@ -124,6 +124,9 @@ pub(super) struct Journal {
     /// Set while `guard.flags` names a policy that follows the contract.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub following: Option<Following>,
+    /// The policies that were handed out need strict signers.
+    #[serde(default)]
+    pub survives_compromised_node: bool,
     /// The default `min_evaluation_number` of the clients' policies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub evaluation_number: Option<u32>,

@@ -45,6 +45,7 @@ mod restore;
 mod rotation;
 mod secrets;
 mod simulator;
+mod strict;
 mod summary;
 #[cfg(test)]
 mod tests;

@@ -5,7 +5,9 @@ use anyhow::{Context, Result, anyhow, bail, ensure};
 use serde_json::Value;
 use std::time::{Duration, Instant};
 use synod_api::client::{Client, Url};
-use synod_api::types::{Condition, FullStatus, MemberVersion, Position, Status, TcbState};
+use synod_api::types::{
+    Condition, FullStatus, MemberVersion, Position, SigningStatus, Status, TcbState,
+};
 use synod_chain::Roots;
 use synod_node::observe::conditions::restart;
 use synod_node::observe::status::Missing;
@@ -45,6 +47,16 @@ pub(super) async fn is_demoted(folder: &Folder, url: Option<&str>) -> Result<boo
         .admission
         .tcb
         .is_some_and(|it| it.state == TcbState::GracePeriod))
+}
+
+/// Fails while a strict voter waits for the others to confirm its log. A further restart could then cost a cold start.
+pub(super) async fn ensure_signs(folder: &Folder, node: u64, url: &str) -> Result<()> {
+    let status: Value = client(folder, Some(url))?.get("/status").await?;
+    let signing: Option<SigningStatus> = serde_json::from_value(status["signing"].clone())?;
+    match signing.filter(|it| it.strict).and_then(|it| it.refusal) {
+        Some(why) => bail!("node {node} does not sign yet: {why}"),
+        None => Ok(()),
+    }
 }
 
 /// For a node that has left, the token's adoption number that it has last seen. It waits for a higher one.

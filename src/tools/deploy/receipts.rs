@@ -3,7 +3,7 @@
 //! The owner edits that file too, so this only appends tables and fills in their `until`.
 
 use super::cluster::Cluster;
-use super::release;
+use super::{release, strict};
 use anyhow::{Context, Result, ensure};
 use std::collections::BTreeSet;
 use std::time::SystemTime;
@@ -57,8 +57,12 @@ pub(super) async fn open(cluster: &Cluster<'_>, ground: &Ground) -> Result<()> {
 /// When the voters became too few for the quorum of this release. Nodes leave before the deployment file loses them,
 /// and fewer voters have signed since.
 async fn shrank_at(cluster: &Cluster<'_>, larger: &Release) -> Result<Option<u64>> {
-    let voters = (2 * larger.signer_quorum.unwrap_or(0) as u64).saturating_sub(3);
-    let found = cluster.chain()?.shrank_at(voters, larger.from).await;
+    let quorum = larger.signer_quorum.unwrap_or(0);
+    let voters = (0..2 * quorum).rfind(|it| strict::signer_quorum(cluster, *it) < quorum);
+    let found = cluster
+        .chain()?
+        .shrank_at(voters.unwrap_or(0) as u64, larger.from)
+        .await;
     let found = found.ok().flatten();
     if found.is_none() {
         synod_command::output::warn(&format!(
@@ -102,7 +106,7 @@ fn current_rules(cluster: &Cluster<'_>) -> Result<String> {
     let (spec, kms) = (cluster.spec, &cluster.kms);
     let (contract, kms_ids) = (cluster.release()?.contract, [hex::encode(&kms.id)].into());
     let policy = release::policy(spec, contract, &cluster.entries(), &kms_ids);
-    let quorum = spec.nodes.len() / 2 + 1;
+    let quorum = strict::signer_quorum(cluster, spec.nodes.len());
     Ok(format!(
         "{policy}kms_root = \"{}\"\nsigner_quorum = {quorum}\n",
         kms.root

@@ -10,10 +10,6 @@ use std::collections::BTreeSet;
 use synod_chain::in_ether;
 use synod_command::say;
 
-const VOTERS: &str = "\
-Three cannot tell a dead node plus a crash from a rollback, and then need an owner. Four heal that unaided
-           and can survive a compromised node, but pause more often. Five heal it too, and tolerate two failures.";
-
 /// Upper estimates.
 pub(super) struct Cost {
     pub deployments_wei: u128,
@@ -93,9 +89,7 @@ pub(super) fn show(
     {
         say!("{:<11}{line}", if index == 0 { "gas" } else { "" });
     }
-    if steps.iter().any(|it| matches!(it, Step::Mint(_))) {
-        say!("voters     {}\n           {VOTERS}", spec.nodes.len());
-    }
+    say!("{}", super::strict::describe(cluster));
     for line in following::describe(cluster)? {
         say!("{line}");
     }

@@ -22,7 +22,7 @@ fn filled(kind: Kind) -> String {
     fill("kms-url", "https://kms.example".to_owned());
     fill("tcb-grace", "none".to_owned());
     fill("to", "https://s3.example/backups".to_owned());
-    for node in 1..=5 {
+    for node in 1..=4 {
         fill("host", format!("https://host{node}.example"));
         fill("device", format!("{node:064}"));
         fill("gateway", format!("gateway{node}.example"));
@@ -64,7 +64,12 @@ fn the_defaults_pass_the_audit_without_a_warning_or_a_secret() {
         let (spec, release) = load(filled(kind).as_bytes()).unwrap();
         assert_eq!(release.warnings, [""; 0]);
         assert!(!release.json.contains("secret"));
-        assert_eq!(spec.nodes.len(), 5);
+        assert_eq!(spec.nodes.len(), 4);
+        let defaults = with_defaults(&spec);
+        assert_eq!(defaults.setting("strict-signing"), Some("true"));
+        let config = release::example_config(&defaults);
+        synod_node::sizing::check_cvm(&config, Some(2 << 30), Some(spec.disk_gb << 30)).unwrap();
+        assert!(spec.memory_gb == Some(2) || spec.instance_type == "tdx.small");
         assert!(release.yaml.contains("no-preempt = \"true\""));
         let variables = release::variables(&spec, 2, "token");
         assert!(
@@ -184,7 +189,7 @@ fn the_audit_shows_each_option_that_turns_a_protection_off() {
 }
 
 #[test]
-fn a_rollback_tolerance_that_five_nodes_cannot_meet_gets_a_warning() {
+fn a_rollback_tolerance_that_four_nodes_cannot_meet_gets_a_warning() {
     for (value, count) in [("2", 0), ("3", 1), ("'3'", 1), ("'all'", 0)] {
         let text = format!("{}rollback-tolerance = {value}", filled(Kind::Dstack));
         let warnings = load(text.as_bytes()).unwrap().0.warnings;
@@ -252,8 +257,8 @@ fn another_spelling_restarts_and_replaces_nothing() {
 
 #[test]
 fn a_mistake_is_reported_with_its_line() {
-    let text =
-        filled(Kind::Dstack) + "kv-quota = 64\nlog-level = 'info'\n[policy]\nmax_age_s = '12h'\n";
+    let text = filled(Kind::Dstack).replace("kv-quota = \"256MiB\"", "kv-quota = 64")
+        + "log-level = 'info'\n[policy]\nmax_age_s = '12h'\n";
     for (right, wrong) in [
         ("\"dstack\"", "\"aws\""),
         ("\"synod\"", "synod"),
@@ -272,7 +277,7 @@ fn a_mistake_is_reported_with_its_line() {
         ("\"90d\"", "'1.000d'"),
         ("\"90d\"", "'0d'"),
         ("apps = []", "chain_id = 1"),
-        ("apps = []", "memory = 4096"),
+        ("memory = \"2GB\"", "memory = 4096"),
         ("host3", "host1"),
         (
             format!("{:064}", 2).as_str(),

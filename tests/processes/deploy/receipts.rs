@@ -82,6 +82,8 @@ async fn a_smaller_quorum_counts_from_the_time_at_which_the_node_left() -> Resul
     let fourth = "[node.4]\nhost = 4\n[node.1]";
     project.init("synod deploy --init simulator").await?;
     project.edit("[node.1]", fourth)?;
+    // With strict signing, three voters have the same quorum as four.
+    project.edit("[node.4]", "[options]\nstrict-signing = false\n[node.4]")?;
     project.run(DEPLOY, 0).await?;
     let before_s = std::time::UNIX_EPOCH.elapsed()?.as_secs();
     let key = hex::encode(synod_devchain::DEV_KEYS[0]);

@@ -3,6 +3,7 @@
 import base64
 import http.client
 import json
+import os
 import resource
 import socket
 import ssl
@@ -40,7 +41,8 @@ def puts(keys: Iterable[str], value: str) -> dict[str, object]:
 def send(port: int, path: str, *messages: object) -> http.client.HTTPConnection:
     """Sends the messages on a new connection, and leaves the response to the caller."""
     connection = http.client.HTTPConnection("127.0.0.1", port, timeout=WAIT_S)
-    connection.request("POST", f"/v3/{path}", "".join(map(json.dumps, messages)).encode())
+    headers = {"Authorization": f"Bearer {token}"} if (token := os.environ.get("SYNOD_HTTP_TOKEN")) else {}
+    connection.request("POST", f"/v3/{path}", "".join(map(json.dumps, messages)).encode(), headers)
     return connection
 
 

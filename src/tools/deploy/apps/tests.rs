@@ -7,7 +7,7 @@ use synod_chain::pinned::Entry;
 use synod_wire::Hash;
 
 fn parsed(table: &str) -> Result<file::Spec, String> {
-    let text = format!("{}\n{table}", file::template(Kind::Simulator));
+    let text = format!("{}\n{table}", file::three_simulated_nodes());
     file::parse(text.as_bytes()).map_err(|why| why.to_string())
 }
 

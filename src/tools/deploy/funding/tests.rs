@@ -1,7 +1,7 @@
 //! The amounts that a plan sends, and the wallets that get them.
 
 use super::*;
-use crate::file::{self, Kind};
+use crate::file;
 use crate::plan::NodeFacts;
 
 const GWEI: u128 = 1_000_000_000;
@@ -10,7 +10,7 @@ const OWNER: Address = Address([9; 20]);
 
 /// The simulator's three nodes, with these lines before and after them.
 fn at_fee(gas_wei: u128, keys: &str, tables: &str) -> (Spec, Upkeep) {
-    let text = format!("{keys}\n{}\n{tables}", file::template(Kind::Simulator));
+    let text = format!("{keys}\n{}\n{tables}", file::three_simulated_nodes());
     let spec = file::parse(text.as_bytes()).unwrap();
     let rates = Rates {
         gas_wei,

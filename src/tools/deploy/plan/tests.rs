@@ -2,14 +2,14 @@
 
 use super::Step::*;
 use super::*;
-use crate::file::{self, Kind};
+use crate::file;
 use synod_wire::Hash;
 
 const OLD: Entry = Entry::Compose(Hash([1; 32]));
 
 /// Three nodes that match the file. Node 1 leads.
 fn deployed() -> (Spec, Facts) {
-    let spec = file::parse(file::template(Kind::Simulator).as_bytes()).unwrap();
+    let spec = file::parse(file::three_simulated_nodes().as_bytes()).unwrap();
     let node = |leads| NodeFacts {
         exists: true,
         is_current: true,
