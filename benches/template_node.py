@@ -50,9 +50,10 @@ def check(deployment: Deployment) -> None:
     fill(lambda body: application.call("kv/txn", **body))
     fill(lambda body: request(port, "/v3/kv/txn", body))
     counted = prefix("data/") | {"count_only": True}
-    counts = [int(it["count"]) for it in (request(port, "/v3/kv/range", counted), application.call("kv/range", **counted))]
-    report(f"{counts[0] * VALUE_BYTES >> 20} MiB of shared values, and {counts[1] * VALUE_BYTES >> 20} MiB of an application")
-    if read_all(port) < counts[0] * VALUE_BYTES * 4 // 3:
+    answers = (request(port, "/v3/kv/range", counted), application.call("kv/range", **counted))
+    shared, private = (int(it["count"]) * VALUE_BYTES for it in answers)
+    report(f"{shared >> 20} MiB of shared values, and {private >> 20} MiB of an application")
+    if read_all(port) < shared * 4 // 3:
         sys.exit("A read of the whole store is incomplete.")
     report("a read of all shared keys")
     follower = next(it for it in deployment.file["node"] if it != leader)

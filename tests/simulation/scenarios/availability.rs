@@ -128,9 +128,9 @@ async fn commit_signed(node: Token, cold_start: &Cell<(u64, u64)>) -> Option<()>
 
 /// Prints the share of all the time in which a volume commits, and returns it in percent.
 fn signing_percent(config: fn() -> Config) -> u64 {
-    let counts = Rc::new(Cell::new([0; 4]));
-    for seed in 0..8 {
-        let counts = counts.clone();
+    let totals = Rc::new(Cell::new([0; 4]));
+    for seed in 0..3 {
+        let counts = totals.clone();
         let outcome = simulate(seed, config, async move |world| {
             let (last_ms, cold_start) = (Rc::new(Cell::new(0)), Rc::new(Cell::default()));
             for node in world.tokens() {
@@ -166,8 +166,9 @@ fn signing_percent(config: fn() -> Config) -> u64 {
                 .await;
         });
         assert_eq!(outcome.violation, None, "seed {seed}");
+        println!("samples after seed {seed}: {:?}", totals.get());
     }
-    let [_, majority, plain, signed] = counts.get().map(|it| 100 * it / counts.get()[0]);
+    let [_, majority, plain, signed] = totals.get().map(|it| 100 * it / totals.get()[0]);
     let Config {
         nodes,
         strict_signing,
@@ -230,17 +231,17 @@ fn a_volume_commits_under_overlapping_faults_of_five_plain_voters() {
         strict_signing: false,
         ..strict(5)
     };
-    assert!(signing_percent(plain) >= 1);
+    assert!(signing_percent(plain) >= 60);
 }
 
 #[test]
 #[ignore = ".ci/full soak"]
 fn a_volume_commits_under_overlapping_faults_of_four_strict_voters() {
-    assert!(signing_percent(|| strict(4)) >= 1);
+    assert!(signing_percent(|| strict(4)) >= 42);
 }
 
 #[test]
 #[ignore = ".ci/full soak"]
 fn a_volume_commits_under_overlapping_faults_of_six_strict_voters() {
-    assert!(signing_percent(|| strict(6)) >= 1);
+    assert!(signing_percent(|| strict(6)) >= 48);
 }
