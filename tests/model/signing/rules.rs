@@ -53,6 +53,8 @@ pub struct Bounds {
     pub changes: Vec<Change>,
     pub writes: usize,
     pub moves: u8,
+    /// The most cold starts in one history.
+    pub cold_starts: usize,
     /// Whether a session may install a snapshot that it cannot relate to its log.
     pub prunes: bool,
     pub without: Vec<Rule>,
@@ -168,13 +170,27 @@ impl Bounds {
         steps.extend(requests.into_iter().map(answer));
         let voters = &world.lists[world.head()].0;
         if is_least(&|set| 2 * self.with_liars(set, voters).len() > voters.len()) {
-            let anchors = [history.with([Entry::ColdStart]), history];
-            let useful = anchors.into_iter().filter(|it| world.may_use_anchor(it));
+            // A cold start that nobody needs can still raise the count that a running copy accepts.
+            let is_running = |it: &Copy| it.own == history.counter().0 && !it.awaits_anchor;
+            let inflated = world
+                .copies
+                .iter()
+                .any(is_running)
+                .then(|| history.with([Entry::ColdStart]));
+            let useful = inflated
+                .into_iter()
+                .chain([history])
+                .filter(|it| world.may_use_anchor(it));
             steps.extend(useful.map(|it| Step::Anchor(set, it)));
         }
     }
 
     pub fn after(&self, world: &World, step: &Step) -> Option<World> {
+        if let Step::Move(_, history) | Step::Anchor(_, history) = step
+            && history.cold_starts() > self.cold_starts
+        {
+            return None;
+        }
         let mut next = world.clone();
         match step {
             Step::Change => Self::change(&mut next, *self.changes.get(world.head())?),

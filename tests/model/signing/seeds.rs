@@ -6,8 +6,16 @@ use crate::{RULES, needing, strict};
 use std::ops::Range;
 
 const SEEDS: u64 = 500;
-const RUNS_PER_SEED: usize = 20;
+const RUNS_PER_SEED: usize = 50;
 const STEPS: usize = 40;
+/// The kinds of a run's first steps. Chance alone rarely leaves a paused copy behind a successor that has served.
+const OPENINGS: [&[usize]; 5] = [
+    &[],
+    &[],
+    &[3, 3, 2, 4],
+    &[3, 3, 2, 4, 0, 2, 0],
+    &[3, 3, 0, 2, 4],
+];
 
 /// SplitMix64.
 struct Rng(u64);
@@ -66,19 +74,17 @@ fn sessions(step: &Step) -> usize {
 /// Takes a deceiving step whenever there is one. Returns the last state and the steps.
 fn run(bounds: &Bounds, rng: &mut Rng) -> (World, Vec<Step>) {
     let (mut world, mut taken) = (World::new(bounds.voters, bounds.is_strict), Vec::new());
+    let opening = OPENINGS[rng.below(OPENINGS.len())];
     while taken.len() < STEPS && !world.is_deceived {
-        let (mut steps, first) = (Vec::new(), [(); 6].map(|()| rng.below(1_000)));
+        let (mut steps, mut rank) = (Vec::new(), [(); 6].map(|()| 1 + rng.below(1_000)));
+        if let Some(&kind) = opening.get(taken.len()) {
+            rank[kind] = 0;
+        }
         bounds.steps(&world, &mut steps);
         let possible = |step: &Step| Some((bounds.after(&world, step)?, step.clone()));
         let mut answers = steps.iter().filter(|it| kind(it) > 2).filter_map(possible);
         let deceiving = answers.find(|it| it.0.is_deceived);
-        steps.sort_by_cached_key(|it| {
-            let size = [2, 3, 3, 3, 3, 3][kind(it)];
-            (
-                first[kind(it)],
-                100 * sessions(it).max(size - 1) + rng.below(130),
-            )
-        });
+        steps.sort_by_cached_key(|it| (rank[kind(it)], 100 * sessions(it).max(2) + rng.below(130)));
         let Some((next, step)) = deceiving.or_else(|| steps.iter().find_map(possible)) else {
             break;
         };
@@ -97,6 +103,7 @@ fn search(seeds: Range<u64>, choose: impl Fn(&mut Rng) -> Bounds) -> (Option<u64
             let bounds = choose(&mut rng);
             let bounds = Bounds {
                 writes: 3 + rng.below(6),
+                cold_starts: 4,
                 moves: 2 + 2 * bounds.changes.len() as u8,
                 ..bounds
             };

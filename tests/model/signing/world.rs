@@ -180,7 +180,7 @@ impl World {
             let own = &Entry::Write(it.own);
             let known = self.write(it.own).max_cold_starts;
             let is_takeover = it.awaits_anchor && !self.anchor.0.contains(own);
-            new.counter().0 == it.own && (is_takeover || new.cold_starts() == known + 1)
+            new.counter().0 == it.own && (is_takeover || new.cold_starts() > known)
         };
         let drops = !new.contains(&self.anchor) && new.cold_starts() <= self.anchor.cold_starts();
         drops || self.copies.iter().any(waits)
