@@ -128,6 +128,18 @@ fn a_pruned_proof_deceives_no_client() {
     }
 }
 
+#[test]
+fn longer_runs_deceive_no_client() {
+    assert!(!deceives(strict(4, &[Restart(1), Restart(2)]).deep()));
+    assert!(!deceives(strict(4, &[Remove(1), Restart(2)]).deep()));
+    assert!(!deceives(strict(4, &[Restart(1), Restart(2), Restart(3)])));
+    assert!(!deceives(strict(
+        4,
+        &[Remove(1), Add(4), Remove(2), Add(5)]
+    )));
+    assert!(!deceives(strict(6, &[Remove(1), Remove(2)])));
+}
+
 /// A scenario in which each rule is the only obstacle.
 fn needing(rule: Rule) -> Bounds {
     match rule {
