@@ -14,7 +14,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use synod_api::client::{Error, Method};
 use synod_api::types::{Incremented, Trade};
 use synod_command::output::plain;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{broadcast, mpsc, oneshot};
 use tokio::task::{JoinSet, spawn_blocking};
 
 /// A node that went or has not begun is looked for this often.
@@ -22,6 +22,8 @@ const LOOK_EVERY: Duration = Duration::from_millis(200);
 /// A pipe's next line waits no longer than this for the end of a trade.
 const DECIDED_WITHIN: Duration = Duration::from_secs(10);
 const DECIDED_EVERY: Duration = Duration::from_millis(30);
+/// How many outcomes of trades the prompt can fall behind by. It then only waits for [`DECIDED_EVERY`].
+const OUTCOMES_MAX: usize = 16;
 /// For the first answer of the first node; then the banner comes without it.
 const FIRST_WITHIN: Duration = Duration::from_secs(10);
 /// An election needs ballots and a transaction.
@@ -126,6 +128,8 @@ struct Prompt<'a> {
     done: u64,
     /// The log index of the last increment.
     incremented: u64,
+    /// Gets a message whenever a line about a settled trade has been printed.
+    outcomes: broadcast::Sender<()>,
     /// One for each node; they end with the prompt.
     _followers: JoinSet<()>,
 }
@@ -138,9 +142,9 @@ impl<'a> Prompt<'a> {
             .map(|seat| Node::new(seat.node, &seat.socket).ok());
         let seats: Vec<Node> = nodes.collect::<Option<_>>()?;
         let here = seats.first()?.clone();
-        let mut followers = JoinSet::new();
+        let (mut followers, outcomes) = (JoinSet::new(), broadcast::Sender::new(OUTCOMES_MAX));
         for seat in &seats {
-            followers.spawn(follow(seat.clone()));
+            followers.spawn(follow(seat.clone(), outcomes.clone()));
         }
         Some(Self {
             here,
@@ -150,6 +154,7 @@ impl<'a> Prompt<'a> {
             piped,
             done: 0,
             incremented: 0,
+            outcomes,
             _followers: followers,
         })
     }
@@ -197,12 +202,16 @@ impl<'a> Prompt<'a> {
                 amount,
                 terms,
             } => {
+                let outcomes = self.outcomes.subscribe();
                 let offer = api.offer(side, with, amount, terms.price, terms.note.as_str());
-                self.then_decided(offer.await?.id, String::new()).await
+                self.then_decided(offer.await?.id, String::new(), outcomes)
+                    .await
             }
             Command::Say { id, word } => {
+                let outcomes = self.outcomes.subscribe();
                 let message = api.decide(id, word).await?.message;
-                self.then_decided(id.to_string(), plain(&message)).await
+                self.then_decided(id.to_string(), plain(&message), outcomes)
+                    .await
             }
             Command::Pending => {
                 let (balances, page) = (api.balances().await?, api.trades(0, 1).await?);
@@ -277,18 +286,31 @@ impl<'a> Prompt<'a> {
     }
 
     /// Returns `text`. With piped input it first waits for the outcome of trade `id`, so that the next command sees it.
-    async fn then_decided(&mut self, id: String, text: String) -> anyhow::Result<String> {
+    async fn then_decided(
+        &mut self,
+        id: String,
+        text: String,
+        mut outcomes: broadcast::Receiver<()>,
+    ) -> anyhow::Result<String> {
         if !self.piped {
             return Ok(text);
         }
         let decided = async {
             let api = &self.here.api;
             let is_ours = |trade: &Trade| trade.id == id;
-            while api.trades(0, 1).await?.open.iter().any(is_ours) {
-                tokio::time::sleep(DECIDED_EVERY).await;
+            // Both parties show a settled trade, and their lines belong before the next command's.
+            let mut missing = self.seats.len().min(2);
+            loop {
+                let is_open = api.trades(0, 1).await?.open.iter().any(is_ours);
+                if !is_open && missing == 0 {
+                    break;
+                }
+                match tokio::time::timeout(DECIDED_EVERY, outcomes.recv()).await {
+                    Ok(_) => missing = missing.saturating_sub(1),
+                    Err(_) if is_open => {}
+                    Err(_) => break,
+                }
             }
-            // its event line comes within a look of the node at its log
-            tokio::time::sleep(DECIDED_EVERY).await;
             let applied = self.here.api.balances().await?.applied_index;
             anyhow::Ok((text, applied))
         };
@@ -363,14 +385,18 @@ fn readable<T>(read: Result<T, Error>) -> Result<Result<T, String>, Error> {
 
 /// Event lines of one node, above the prompt. They begin with its name. A process that came after this prompt is
 /// listened to from its first line on, however late we find it.
-async fn follow(node: Node) {
+async fn follow(node: Node, outcomes: broadcast::Sender<()>) {
     let mut path = "/control/lines";
     loop {
         let lines = node.api.lines(path, LINE_LEN_MAX).await;
         path = "/control/lines/all";
         if let Ok(mut lines) = lines {
             while let Some(line) = lines.next().await {
+                let is_settled = line.contains(": SELL ") || line.contains(": BUY ");
                 aside(move || say(&plain(&line))).await;
+                if is_settled {
+                    drop(outcomes.send(()));
+                }
             }
         }
         tokio::time::sleep(LOOK_EVERY).await;
