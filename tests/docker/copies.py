@@ -41,7 +41,7 @@ class Stage:
     def variables(self, manifest: Json, **own: str) -> dict[str, str]:
         """Those that dstack would pass on."""
         nodes = ",".join(f"https://{OUTSIDE}:{port}" for port in self.cluster.ports)
-        own |= {"SYNOD_GUARD_NODES": nodes, "SYNOD_SIDECAR_NODES": nodes}
+        own = {"SYNOD_GUARD_NODES": nodes, "SYNOD_SIDECAR_NODES": nodes} | own
         own["SYNOD_VARIABLES_SECRET"] = (self.folder / "secret").read_text().strip()
         return {name: it for name, it in own.items() if name in manifest["allowed_envs"]}
 

@@ -40,6 +40,8 @@ INVASIVE = {
     "unattended": "daily.unattended",
     "adoption": "whole.adoption",
     "held": "whole.held",
+    "observer": "observer.faults",
+    "paused": "observer.paused",
     "examples": "apps.both",
     "redis": "apps.redis",
     "laptop": "laptop.cluster",
@@ -76,6 +78,7 @@ def on_test_host(names: list[str]) -> int:
         run(TOOLS / "box", "make")
         run(TOOLS / "box-images")
     variables = {"SYNOD_BINARY": SYNOD, "SIMULATOR_BINARY": SIMULATOR, machine.DISPOSABLE: 1}
+    variables |= {it: os.environ[it] for it in ("SYNOD_FAULTS", "SYNOD_SEED") if it in os.environ}
     folders = {ROOT, SYNOD.parent, SIMULATOR.parent}
     if NEED_NODE.intersection(names):
         import programs

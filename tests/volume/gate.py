@@ -3,6 +3,7 @@
 import contextlib
 import itertools
 import random
+import select
 import socket
 import sys
 import threading
@@ -257,6 +258,46 @@ def a_process_outside_the_gate_waits_for_its_commit() -> None:
         assert (copy.folder / "file").read_text() == "new"
 
 
+WAYS_AROUND = """
+import os, socket, sys, time
+server = socket.create_server(("", 19001))
+print("ready", flush=True)
+print("client", server.accept()[1][0], flush=True)
+sys.stdin.readline()
+open("early", "w").close()
+with open(f"/proc/{sys.argv[1]}/fd/1", "a") as log:
+    print("through proc", file=log)
+listener = socket.socket(socket.AF_UNIX)
+listener.bind(f"{sys.argv[2]}/server.sock")
+listener.listen()
+client = listener.accept()[0]
+open("order", "w").close()
+client.sendall(b"stored")
+"""
+
+
+def no_output_finds_a_way_around_the_gate() -> None:
+    with clusters.synod("--apps", 1) as cluster, guarded.machines(cluster) as machines:
+        route, outside = Route(cluster.ports), machines.empty("outside")
+        script = f'read guard; exec {sys.executable} -c "$0" $guard {outside}'
+        copy = machines.through(route.ports).start("around", ["sh", "-c", script, WAYS_AROUND], REPLY, "--lease=60s")
+        print(copy.process.pid, file=copy.process.stdin, flush=True)
+        copy.says("ready")
+        tools.run("ip", "address", "replace", "10.9.0.1/32", "dev", "lo")
+        until("the port", lambda: socket.create_connection(("10.9.0.1", 19001))).close()
+        copy.says("client 192.0.0.8")
+        route.is_open.clear()
+        print(file=copy.process.stdin, flush=True)
+        copy.says("server.sock")
+        with socket.socket(socket.AF_UNIX) as client:
+            until("the listener", lambda: client.connect_ex(str(outside / "server.sock")) == 0)
+            assert not select.select([client], [], [], 1)[0]
+            assert "through proc" not in copy.lines
+            route.is_open.set()
+            assert client.recv(100) == b"stored"
+        assert "through proc" in copy.ends(0).lines
+
+
 def guard_refuses_where_it_cannot_hold_the_output() -> None:
     with clusters.synod("--apps", 1) as cluster, guarded.machines(cluster) as machines:
         for launcher, cause in [
@@ -271,6 +312,7 @@ TESTS = [
     a_program_behind_the_gate_has_a_working_network,
     the_agent_and_the_exit_code_wait_for_the_commit,
     a_process_outside_the_gate_waits_for_its_commit,
+    no_output_finds_a_way_around_the_gate,
     guard_refuses_where_it_cannot_hold_the_output,
     the_observer_notices_a_missing_gate,
 ]

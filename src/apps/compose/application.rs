@@ -60,6 +60,10 @@ impl Application {
         );
         let file = Yaml::parse(text)?;
         let (settings, mut findings) = (Settings::read(&file)?, Findings::default());
+        ensure!(
+            settings.commit_on.is_none(),
+            "{KEY}: commit-on must become guard's --commit-on. {REGENERATE}"
+        );
         let services = Vec::from_iter(
             file.get("services")
                 .entries()
@@ -78,16 +82,7 @@ impl Application {
         require_known("jobs", settings.jobs.iter(), "service", &services)?;
         require_known("caches", settings.caches.iter(), "service", &services)?;
         require_known("volumes", settings.volumes.keys(), "mounted volume", &known)?;
-        for (key, names) in [
-            ("adopt", &BTreeSet::from_iter(settings.adopt.clone())),
-            ("import", &settings.import),
-        ] {
-            require_known(key, names.iter(), "mounted volume", &known)?;
-            let is_local = |it: &&String| settings.volumes.get(*it) == Some(&Storage::Local);
-            if let Some(name) = names.iter().find(is_local) {
-                bail!("{KEY}: {key}: the volume {name} is local. Remove it from `volumes`");
-            }
-        }
+        check_first_files(&settings, &known)?;
         let databases = databases::find(&file, &settings, &mut findings);
         let ports = ports::read(&file, &mut findings.warnings)?;
         ports::check_tls(&ports, &settings)?;
@@ -121,19 +116,6 @@ impl Application {
             databases,
             findings,
         })
-    }
-
-    /// Fails if the services can write to something that guard's output gate does not cover.
-    pub fn require_held_output(&self) -> Result<()> {
-        const REFUSAL: &str = "--commit-on reply cannot hold what a service writes to";
-        if let Some(name) = self.volumes_with(Storage::Local).next() {
-            bail!("{REFUSAL} the local volume {name}. Protect that volume, or use a tmpfs");
-        }
-        // A socket takes requests even if it is mounted read-only.
-        if let Some(GuestPath { path, .. }) = self.guest_paths.first() {
-            bail!("{REFUSAL} {path}. Remove that mount, or move its files beside the compose file");
-        }
-        Ok(())
     }
 
     /// The file without the mounts and configs whose content is measured through `files`.
@@ -178,6 +160,21 @@ fn require_known<'a>(
         Some(name) => bail!("{KEY}: {key}: {}", settings::unknown(name, kind, known)),
         None => Ok(()),
     }
+}
+
+/// A volume that gets its first files from elsewhere must be mounted and protected.
+fn check_first_files(settings: &Settings, known: &[&str]) -> Result<()> {
+    for (key, names) in [
+        ("adopt", &BTreeSet::from_iter(settings.adopt.clone())),
+        ("import", &settings.import),
+    ] {
+        require_known(key, names.iter(), "mounted volume", known)?;
+        let is_local = |it: &&String| settings.volumes.get(*it) == Some(&Storage::Local);
+        if let Some(name) = names.iter().find(is_local) {
+            bail!("{KEY}: {key}: the volume {name} is local. Remove it from `volumes`");
+        }
+    }
+    Ok(())
 }
 
 /// A name becomes a folder, or an argument of Docker Compose.

@@ -10,10 +10,15 @@ use crate::settings::{KEY, Storage};
 use crate::syntax::{Mount, Source};
 use crate::yaml::Yaml;
 use std::collections::BTreeSet;
+use std::net::Ipv4Addr;
 
 /// Docker copies an image's files into any empty volume. Among the protected ones, only `unfinished` get them, because
-/// only there does guard notice an interrupted copy.
-pub fn engine_file(application: &Application, unfinished: &BTreeSet<String>) -> Yaml {
+/// only there does guard notice an interrupted copy. The engine publishes the private ports at `host`.
+pub fn engine_file(
+    application: &Application,
+    unfinished: &BTreeSet<String>,
+    host: Ipv4Addr,
+) -> Yaml {
     let mut file = application.file.clone();
     file.remove(KEY);
     if file.get("name").is_null() {
@@ -35,7 +40,7 @@ pub fn engine_file(application: &Application, unfinished: &BTreeSet<String>) -> 
         let ports = application.ports.iter().filter(|it| it.service == *name);
         service.set(
             "ports",
-            Yaml::list(ports.map(|it| format!("127.0.0.1:{}:{}", it.private, it.target))),
+            Yaml::list(ports.map(|it| format!("{host}:{}:{}", it.private, it.target))),
         );
         let mounts = original.get("volumes").items().iter();
         service.set(

@@ -6,6 +6,7 @@
 #![doc(hidden)]
 
 mod application;
+mod commits;
 pub mod databases;
 pub mod dependencies;
 mod engine_file;
@@ -26,10 +27,12 @@ pub mod variables;
 pub mod yaml;
 
 pub use application::{Application, GuestPath, Volume};
+pub use commits::Waits;
 pub use databases::Database;
 pub use engine_file::engine_file;
 pub use owner_access::OwnerAccess;
 pub use ports::Port;
 pub use risks::Risk;
 pub use servers::Server;
+pub use settings::CommitMode;
 pub use yaml::Yaml;

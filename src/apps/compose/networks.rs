@@ -10,7 +10,7 @@ pub const GUARD_SUBNET: &str = "198.19.64.0/18";
 const RESERVED: [(&str, &str); 3] = [
     (GUARD_SUBNET, "guard's own network"),
     ("10.0.2.0/24", "the network of dstack's guest"),
-    ("192.0.0.0/29", "guard's output gate"),
+    ("192.0.0.0/28", "guard's output gate"),
 ];
 /// Takes the place of the engine's default bridge.
 const BRIDGE: &str = "synod-bridge";

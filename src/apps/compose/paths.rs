@@ -32,3 +32,8 @@ pub fn guest(index: usize) -> String {
 pub fn is_agent_socket(path: &str) -> bool {
     [SOCKET, "/run/dstack.sock"].contains(&path)
 }
+
+/// Whether this path of the guest has the name of a socket.
+pub fn is_socket(path: &str) -> bool {
+    path.ends_with(".sock") || path.ends_with(".socket")
+}

@@ -9,9 +9,10 @@ use anyhow::{Context, Result, bail, ensure};
 use std::collections::{BTreeMap, BTreeSet};
 
 pub const KEY: &str = "x-synod";
-const KEYS: [&str; 17] = [
+const KEYS: [&str; 18] = [
     "adopt",
     "caches",
+    "commit-on",
     "engine",
     "files",
     "gateway-domain",
@@ -39,9 +40,9 @@ const PLATFORMS: [(&str, &str); 3] = [
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Storage {
-    /// Protected. Each change waits for the cluster.
+    /// Protected. Each change waits for the cluster, or the output after it does.
     Write,
-    /// Protected. Only a sync waits for the cluster.
+    /// Protected. Of the calls, only a sync waits for the cluster.
     Fsync,
     /// On this machine's disk, where the host can roll it back.
     Local,
@@ -59,12 +60,49 @@ impl Storage {
     }
 }
 
+/// Guard's `--commit-on`, which `commit-on` in `x-synod` sets.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CommitMode {
+    /// Every call that changes a file waits.
+    Write,
+    /// A sync waits, and output waits for all other calls.
+    Fsync,
+    /// Only output waits.
+    Reply,
+}
+
+impl CommitMode {
+    const ALL: [Self; 3] = [Self::Write, Self::Fsync, Self::Reply];
+
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Write => "write",
+            Self::Fsync => "fsync",
+            Self::Reply => "reply",
+        }
+    }
+
+    pub fn parse(typed: &str) -> Result<Self> {
+        let found = Self::ALL
+            .into_iter()
+            .find(|it| it.name() == synod_input::word(typed));
+        found.with_context(|| unknown(typed, "mode", &Self::ALL.map(Self::name)))
+    }
+
+    /// The mode of a guard with this value of `--commit-on`.
+    pub fn of_option(value: Option<&str>) -> Result<Self> {
+        value.map_or(Ok(Self::Write), Self::parse)
+    }
+}
+
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Settings {
     /// The volume that gets the files of a directory that `--dir` has protected.
     pub adopt: Option<String>,
     /// The services whose data may be lost.
     pub caches: BTreeSet<String>,
+    /// `synod compose protect` moves it to guard's options.
+    pub commit_on: Option<CommitMode>,
     /// The image of the private engine.
     pub engine: Option<String>,
     /// The files that travel with the variables.
@@ -127,6 +165,7 @@ impl Settings {
         match key {
             "adopt" => self.adopt = Some(text(value)?.to_owned()),
             "caches" => self.caches = list(value, "[cache]", |it| Ok(it.to_owned()))?,
+            "commit-on" => self.commit_on = Some(CommitMode::parse(text(value)?)?),
             "engine" => self.engine = Some(text(value)?.to_owned()),
             "files" => {
                 for (name, hash) in map(value, "NAME: HASH")? {

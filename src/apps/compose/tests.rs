@@ -215,10 +215,14 @@ services:
 volumes:
   data: {driver_opts: {type: none, o: bind, device: /synod/data/synod-application/volumes/data}}";
     assert_eq!(
-        engine_file(&it, &BTreeSet::new()),
+        engine_file(&it, &BTreeSet::new(), [127, 0, 0, 1].into()),
         Yaml::parse(expected).unwrap()
     );
-    let first_start = engine_file(&it, &BTreeSet::from(["data".to_owned()]));
+    let first_start = engine_file(
+        &it,
+        &BTreeSet::from(["data".to_owned()]),
+        [127, 0, 0, 1].into(),
+    );
     assert!(!first_start.to_string().contains("nocopy"));
 }
 
@@ -235,4 +239,41 @@ fn dstack_passes_only_the_variables_that_guard_cannot_supply() {
         variables::supplied("ab", Some("gw.example"))
             .contains(&(variables::APP_DOMAIN, "ab.gw.example".to_owned()))
     );
+}
+
+#[test]
+fn behind_a_gate_only_a_database_that_syncs_lets_output_pass_its_other_writes() {
+    use crate::CommitMode::{Fsync, Reply, Write};
+    use crate::Waits::{Call, Nothing, Output};
+    let file = "services:
+  db: {image: postgres, volumes: ['db:/var/lib/postgresql/data']}
+  web: {image: web, volumes: ['fast:/a', 'keys:/b', 'plain:/c']}
+volumes: {db: , fast: , keys: , plain: }
+x-synod: {volumes: {fast: fsync, keys: write}}";
+    let it = Application::parse(file).unwrap();
+    for (mode, expected) in [
+        (Write, [Nothing, Nothing, Call, Call]),
+        (Fsync, [Nothing, Output, Call, Output]),
+        (Reply, [Nothing, Output, Output, Output]),
+    ] {
+        let found = it
+            .volumes
+            .iter()
+            .filter_map(|volume| it.waits_for(volume, mode));
+        assert_eq!(Vec::from_iter(found), expected, "{mode:?}");
+    }
+}
+
+#[test]
+fn only_a_mount_that_takes_output_leads_around_the_gate() {
+    for (mount, is_open) in [
+        ("/etc/localtime:/etc/localtime:ro", false),
+        ("/var/run/dstack.sock:/var/run/dstack.sock", false),
+        ("/var/run/tappd.sock:/var/run/tappd.sock:ro", true),
+        ("/srv/out:/out", true),
+    ] {
+        let file = format!("services: {{web: {{image: web, volumes: ['{mount}']}}}}");
+        let way = Application::parse(&file).unwrap().way_around_gate();
+        assert_eq!(way.is_some(), is_open, "{mount}");
+    }
 }

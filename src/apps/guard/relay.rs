@@ -3,17 +3,47 @@
 
 use rustix::net::sockopt::{set_socket_keepalive, set_socket_linger};
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, split};
-use tokio::net::TcpStream;
+use tokio::net::{TcpStream, UnixListener, UnixStream};
+use tokio::sync::{Semaphore, SemaphorePermit};
 
 /// For all ports together. Further clients wait in the kernel's queue.
 pub(crate) const CONNECTIONS_MAX: usize = 4096;
 pub(crate) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-const BUFFER_BYTES: usize = 16 << 10;
+const PIECE_BYTES_MIN: usize = 8 << 10;
+pub(crate) const PIECE_BYTES_MAX: usize = 64 << 10;
+/// How many streams may have large pieces at once.
+static LARGE_STREAMS: Semaphore = Semaphore::const_new(256);
 
 /// Whether bytes may pass now. It is asked again for each piece, because the machine may have been suspended.
 pub(crate) type Permit = dyn Fn() -> bool + Send + Sync;
+
+/// How much to read next. It follows the last piece, so that only a busy stream has a large buffer.
+#[derive(Default)]
+pub(crate) struct PieceSize {
+    last_bytes: usize,
+    large: Option<SemaphorePermit<'static>>,
+}
+
+impl PieceSize {
+    /// An empty piece is the end of the stream.
+    pub(crate) async fn read(
+        &mut self,
+        from: &mut (impl AsyncRead + Unpin),
+    ) -> io::Result<Vec<u8>> {
+        let is_busy = self.last_bytes >= PIECE_BYTES_MIN;
+        let large = self.large.take().filter(|_| is_busy);
+        self.large = large.or_else(|| is_busy.then(|| LARGE_STREAMS.try_acquire().ok())?);
+        let mut piece = Vec::with_capacity(match self.large {
+            Some(_) => PIECE_BYTES_MAX,
+            None => PIECE_BYTES_MIN,
+        });
+        self.last_bytes = from.read_buf(&mut piece).await?;
+        Ok(piece)
+    }
+}
 
 /// Each connection takes two descriptors, an output gate has as many again, and the process's own work must get some.
 pub(crate) fn raise_file_limit() {
@@ -39,6 +69,22 @@ pub(crate) fn finish(socket: &TcpStream) -> io::Result<()> {
     Ok(set_socket_linger(socket, None)?)
 }
 
+/// Serves each client of a Unix socket in a task of its own.
+pub(crate) async fn accept_all<F>(listener: UnixListener, serve: impl Fn(UnixStream) -> F)
+where
+    F: Future<Output = io::Result<()>> + Send + 'static,
+{
+    let slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    while let Ok(slot) = Arc::clone(&slots).acquire_owned().await {
+        let Ok((client, _)) = listener.accept().await else {
+            tokio::time::sleep(ACCEPT_PAUSE).await;
+            continue;
+        };
+        let work = serve(client);
+        tokio::spawn(async move { drop((work.await, slot)) });
+    }
+}
+
 /// Returns once both sides have closed their halves.
 pub(crate) async fn both_ways(
     one: impl AsyncRead + AsyncWrite,
@@ -59,16 +105,16 @@ pub(crate) async fn copy(
     mut to: impl AsyncWrite + Unpin,
     permit: &Permit,
 ) -> io::Result<()> {
-    let mut buffer = vec![0; BUFFER_BYTES];
+    let mut size = PieceSize::default();
     loop {
-        let len = from.read(&mut buffer).await?;
+        let piece = size.read(&mut from).await?;
         if !permit() {
             return Err(io::ErrorKind::ConnectionAborted.into());
         }
-        if len == 0 {
+        if piece.is_empty() {
             return to.shutdown().await;
         }
-        to.write_all(&buffer[..len]).await?;
+        to.write_all(&piece).await?;
         to.flush().await?;
     }
 }

@@ -1,10 +1,12 @@
 //! The choice of when a program's calls wait for the cluster.
 
-/// What the program may rely on.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// What the program may rely on. A later variant promises more.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum CommitOn {
-    /// Every operation that has returned. A truncation at open waits for the next write, close or sync.
-    Write,
     /// Every operation before an `fsync` or a synchronous write.
     Fsync,
+    /// Every operation that has returned before some output leaves. Without an output gate, this is [`Self::Write`].
+    Output,
+    /// Every operation that has returned. A truncation at open waits for the next write, close or sync.
+    Write,
 }

@@ -56,7 +56,8 @@ pub fn probe(dir: &Path) -> io::Result<()> {
     end_probe(mount(dir, Empty)?, dir)
 }
 
-fn is_mounted(dir: &Path) -> io::Result<bool> {
+/// Whether a FUSE file system is mounted at this folder.
+pub fn is_mounted(dir: &Path) -> io::Result<bool> {
     Ok(rustix::fs::statfs(dir)?.f_type == FUSE_SUPER_MAGIC
         && dir.metadata()?.dev() != dir.join("..").metadata()?.dev())
 }

@@ -3,33 +3,23 @@
 
 use super::caller::Process;
 use super::fetches::{Fetches, Receiver, WaitingReads, Wanted};
-use super::state::{Failure, FsyncFolders, Need, Outcome, State};
+use super::gate::{self, OutputGate};
+use super::state::{Failure, FolderModes, Need, Outcome, State};
 use crate::commit_on::CommitOn;
 use fuser::Errno;
 use std::collections::VecDeque;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use synod_volume::{Access, Bucket, Op, Volume};
 
 const POISONED: &str = "a thread has panicked while it changed the volume";
+/// Further streams of output do not lengthen the pause before a commit.
+const HELD_MAX: usize = 1024;
 
 /// Sends a reply, or else this error.
 type Answer = Box<dyn FnOnce(Result<(), Errno>) + Send>;
 /// Returns `None` if it has to wait for room.
 type Attempt = Box<dyn FnMut(&mut State) -> Option<Answer> + Send>;
-
-/// Holds the program's output, so that its calls need not wait for their commits. Its methods run under the volume's
-/// lock, and must not block.
-pub trait OutputGate: Send + Sync {
-    /// Whether this thread is behind the gate. Any other waits for its commits.
-    fn holds_output_of(&self, thread: u32) -> bool;
-    /// A call is about to return early. Later output must wait for this operation.
-    fn hold_until(&self, op: Op);
-    /// This operation and all earlier ones are committed.
-    fn release_up_to(&self, op: Op);
-    /// The volume has stopped, so no more output may leave.
-    fn close(&self);
-}
 
 /// A volume that can be mounted.
 pub struct Served {
@@ -49,7 +39,9 @@ struct Queue {
     fetching: Fetches,
     /// Replies up to this operation have been released.
     released: Op,
-    /// How many writers waited when the last commit ended.
+    /// The operation for which each held stream of output waits.
+    held: Vec<Op>,
+    /// How many writers and streams waited when the last commit ended.
     expected: usize,
     /// Whether the volume wanted a commit and a checkpoint when it was last unlocked.
     wanted: [bool; 2],
@@ -69,17 +61,16 @@ impl Queue {
             Some(answer) if self.state.need.op <= self.state.volume.committed() => {
                 ready.push(answer)
             }
-            Some(answer) => match self
-                .gate
-                .as_ref()
-                .filter(|it| it.holds_output_of(caller.thread()))
-            {
-                Some(gate) => {
-                    gate.hold_until(self.state.need.op);
+            Some(answer) => {
+                let State { need, volume, .. } = &mut self.state;
+                let is_held = |it| gate::take_over_wait(it, *need, caller.thread(), volume);
+                if self.gate.as_deref().is_some_and(is_held) {
                     ready.push(answer);
+                } else {
+                    volume.request(need.op);
+                    self.waiting.push((*need, answer));
                 }
-                None => self.waiting.push((self.state.need, answer)),
-            },
+            }
         }
         true
     }
@@ -89,6 +80,7 @@ impl Queue {
         let (committed, mut ready) = (self.state.volume.committed(), Vec::new());
         if std::mem::replace(&mut self.released, committed) != committed {
             self.expected = self.writers();
+            self.held.retain(|op| *op > committed);
             self.state.forget_committed();
             if let Some(gate) = &self.gate {
                 gate.release_up_to(committed);
@@ -109,10 +101,8 @@ impl Queue {
     }
 
     fn writers(&self) -> usize {
-        self.waiting
-            .iter()
-            .filter(|(need, _)| need.is_writer)
-            .count()
+        let calls = self.waiting.iter().filter(|(need, _)| need.is_writer);
+        calls.count() + self.held.len()
     }
 
     /// Whether the volume has begun to want a commit or a checkpoint.
@@ -141,6 +131,7 @@ impl Served {
             blocked: VecDeque::new(),
             waiting: Vec::new(),
             fetching: Fetches::default(),
+            held: Vec::new(),
             expected: 0,
             wanted: [false; 2],
             gate: None,
@@ -154,13 +145,40 @@ impl Served {
     }
 
     /// Call it before the volume is mounted.
-    pub fn set_fsync_folders(&self, folders: Option<FsyncFolders>) {
-        self.lock().state.fsync_folders = folders;
+    pub fn set_folder_modes(&self, folders: Option<FolderModes>) {
+        self.lock().state.folder_modes = folders;
     }
 
     /// Call it before the volume is mounted.
     pub fn set_output_gate(&self, gate: Arc<dyn OutputGate>) {
-        self.lock().gate = Some(gate);
+        let mut queue = self.lock();
+        queue.state.gate = Some(gate.rules());
+        queue.gate = Some(gate);
+    }
+
+    /// Asks for the commit of an operation for which output waits.
+    pub fn request_for_output(&self, op: Op) {
+        let mut queue = self.lock();
+        if op > queue.state.volume.committed() {
+            queue.state.volume.request(op);
+            if queue.held.len() < HELD_MAX {
+                queue.held.push(op);
+            }
+            self.wake_committer(queue);
+        }
+    }
+
+    /// Unlocks the queue, after a call or a stream has begun to wait.
+    fn wake_committer(&self, mut queue: MutexGuard<'_, Queue>) {
+        let is_complete = queue.expected > 0 && queue.writers() == queue.expected;
+        let has_new_work = queue.has_new_work();
+        drop(queue);
+        if has_new_work {
+            self.changed.notify_all();
+        }
+        if is_complete {
+            self.gathered.notify_all();
+        }
     }
 
     /// Blocks until `is_due` holds, the time is up, or [`Self::stop`] is called. Returns whether it holds.
@@ -175,13 +193,20 @@ impl Served {
     }
 
     /// Gives the writers that the last commit released up to `limit` to join the next one. Without this pause they would
-    /// just miss it, and get only every second commit.
-    pub fn gather(&self, limit: Duration) {
+    /// just miss it, and get only every second commit. It ends early once none has joined for `gap`.
+    pub fn gather(&self, gap: Duration, limit: Duration) {
+        let (mut queue, deadline) = (self.lock(), Instant::now() + limit);
         let is_early = |it: &mut Queue| !it.state.is_stopped && it.writers() < it.expected;
-        let waited = self
-            .gathered
-            .wait_timeout_while(self.lock(), limit, is_early);
-        waited.expect(POISONED).0.expected = 0;
+        loop {
+            let before = queue.writers();
+            let pause = gap.min(deadline.saturating_duration_since(Instant::now()));
+            let waited = self.gathered.wait_timeout_while(queue, pause, is_early);
+            queue = waited.expect(POISONED).0;
+            if !is_early(&mut queue) || queue.writers() == before || pause.is_zero() {
+                queue.expected = 0;
+                return;
+            }
+        }
     }
 
     /// Fails all waiting and later file operations with `EIO`. [`Access::with`] still works.
@@ -293,15 +318,7 @@ impl Call<'_> {
         if !queue.attempt(&mut call, &mut ready) {
             queue.blocked.push_back(call);
         }
-        let is_complete = queue.state.need.is_writer && queue.writers() == queue.expected;
-        let has_new_work = queue.has_new_work();
-        drop(queue);
-        if has_new_work {
-            served.changed.notify_all();
-        }
-        if is_complete {
-            served.gathered.notify_all();
-        }
+        served.wake_committer(queue);
         ready.into_iter().for_each(|answer| answer(Ok(())));
     }
 }

@@ -28,6 +28,21 @@ pub(super) use answer;
 pub(super) trait Work<T>: FnMut(&mut State) -> Outcome<T> + Send + 'static {}
 impl<T, F: FnMut(&mut State) -> Outcome<T> + Send + 'static> Work<T> for F {}
 
+/// Adds to a result how long the kernel may cache it.
+fn with_ttl<T>(mut work: impl Work<T>) -> impl Work<(T, Duration)> {
+    move |it: &mut State| {
+        let value = work(it)?;
+        Ok((
+            value,
+            if it.may_cache_reply() {
+                TTL
+            } else {
+                Duration::ZERO
+            },
+        ))
+    }
+}
+
 impl Call<'_> {
     pub(super) fn make(
         &self,
@@ -49,9 +64,9 @@ impl Call<'_> {
         flags: i32,
     ) {
         self.run(
-            move |it| it.create(Ino(parent.0), name.as_ref(), new, flags),
-            answer!(reply, (found, (Handle(handle), caching)) => {
-                reply.created(&TTL, &found, Generation(0), FileHandle(handle), caching);
+            with_ttl(move |it: &mut State| it.create(Ino(parent.0), name.as_ref(), new, flags)),
+            answer!(reply, ((found, (Handle(handle), caching)), ttl) => {
+                reply.created(&ttl, &found, Generation(0), FileHandle(handle), caching);
             }),
         );
     }
@@ -62,13 +77,16 @@ impl Call<'_> {
 
     pub(super) fn entry(&self, reply: ReplyEntry, work: impl Work<FileAttr>) {
         self.run(
-            work,
-            answer!(reply, it => reply.entry(&TTL, &it, Generation(0))),
+            with_ttl(work),
+            answer!(reply, (it, ttl) => reply.entry(&ttl, &it, Generation(0))),
         );
     }
 
     pub(super) fn attr(&self, reply: ReplyAttr, work: impl Work<FileAttr>) {
-        self.run(work, answer!(reply, it => reply.attr(&TTL, &it)));
+        self.run(
+            with_ttl(work),
+            answer!(reply, (it, ttl) => reply.attr(&ttl, &it)),
+        );
     }
 
     /// A `room` of 0 asks for the size.

@@ -5,11 +5,12 @@ mod modes;
 mod names;
 
 pub(super) use contents::{Handle, Write};
-pub use modes::FsyncFolders;
+pub use modes::FolderModes;
 
 use super::caller::Process;
 use super::convert::{self, now};
 use crate::commit_on::CommitOn;
+use crate::gate::GateRules;
 use crate::postgres::Reserves;
 use bytes::Bytes;
 use fuser::{Errno, FileAttr, INodeNo, Notifier};
@@ -44,6 +45,17 @@ pub(super) struct Need {
     pub op: Op,
     /// The call has asked for the commit, and does not just read its result.
     pub is_writer: bool,
+    pub waiter: Waiter,
+}
+
+/// What has to wait for a commit if there is an output gate. A later variant is stricter.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Waiter {
+    #[default]
+    Output,
+    /// The gate's rules decide.
+    Sync,
+    Call,
 }
 
 /// An inode that the kernel knows.
@@ -54,6 +66,8 @@ struct Node {
     name: Bytes,
     /// The kernel has read some of it into the page cache.
     is_cached: bool,
+    /// The kernel may find its name without asking.
+    is_name_cached: bool,
 }
 
 /// An inode's last operations.
@@ -83,12 +97,13 @@ pub(super) struct State {
     pub must_queue: bool,
     pub is_stopped: bool,
     pub notifier: Option<Notifier>,
-    pub fsync_folders: Option<FsyncFolders>,
+    pub folder_modes: Option<FolderModes>,
+    pub gate: Option<GateRules>,
     pub reserves: Reserves,
     bucket: Arc<dyn Bucket>,
     commit_on: CommitOn,
     nodes: BTreeMap<Ino, Node>,
-    /// Only in write mode.
+    /// Empty in fsync mode.
     uncommitted: BTreeMap<Ino, Uncommitted>,
     truncations: BTreeMap<Ino, Truncation>,
     /// Each open directory keeps its entries, so that changes do not shift them under a reader.
@@ -111,7 +126,8 @@ impl State {
             must_queue: false,
             is_stopped: false,
             notifier: None,
-            fsync_folders: None,
+            folder_modes: None,
+            gate: None,
             reserves: Reserves::default(),
             bucket,
             commit_on,
@@ -139,9 +155,24 @@ impl State {
 
     /// The reply tells something about this inode.
     pub(super) fn observe(&mut self, ino: Ino) {
-        if let Some(uncommitted) = self.uncommitted.get(&ino) {
-            self.need.op = self.need.op.max(uncommitted.awaited);
+        let awaited = self.uncommitted.get(&ino).map(|it| it.awaited);
+        if let Some(op) = awaited.filter(|it| *it > self.volume.committed()) {
+            self.need.op = self.need.op.max(op);
+            if self.mode(ino) == CommitOn::Write {
+                self.need.waiter = Waiter::Call;
+            }
         }
+    }
+
+    /// Whether processes outside an output gate share the kernel's caches with those behind it.
+    fn has_outsiders(&self) -> bool {
+        self.gate.is_some_and(|it| !it.is_private)
+    }
+
+    /// Whether the kernel may cache the reply to the current call. It must ask again about an uncommitted change, so
+    /// that a process outside the gate waits for it.
+    pub(super) fn may_cache_reply(&self) -> bool {
+        !self.has_outsiders() || self.need.op <= self.volume.committed()
     }
 
     pub(super) fn stat(&mut self, ino: Ino) -> Outcome<FileAttr> {
@@ -217,7 +248,7 @@ impl State {
             }
         }
         match self.volume.submit_leaving(changes, spare_bytes) {
-            Ok(op) if self.commit_on == CommitOn::Write => {
+            Ok(op) if self.commit_on != CommitOn::Fsync => {
                 for ino in &inodes {
                     self.uncommitted.entry(*ino).or_default().last = op;
                 }
@@ -244,21 +275,24 @@ impl State {
     }
 
     fn await_commit(&mut self, Submitted(inodes): Submitted) {
-        if !inodes.is_empty() && self.mode_of_all(&inodes) == CommitOn::Write {
-            self.commit_all();
-            for ino in inodes {
-                self.uncommitted.entry(ino).or_default().awaited = self.need.op;
-            }
+        let waiter = match self.mode_of_all(&inodes) {
+            _ if inodes.is_empty() => return,
+            CommitOn::Fsync => return,
+            CommitOn::Output => Waiter::Output,
+            CommitOn::Write => Waiter::Call,
+        };
+        self.commit_all(waiter);
+        for ino in inodes {
+            self.uncommitted.entry(ino).or_default().awaited = self.need.op;
         }
     }
 
-    /// The reply waits for every operation so far.
-    fn commit_all(&mut self) {
-        let op = self.volume.last();
-        self.volume.request(op);
+    /// The reply, or the output after it, waits for every operation so far.
+    fn commit_all(&mut self, waiter: Waiter) {
         self.need = Need {
-            op,
+            op: self.volume.last(),
             is_writer: true,
+            waiter: waiter.max(self.need.waiter),
         };
     }
 }

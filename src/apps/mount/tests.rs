@@ -1,5 +1,6 @@
 //! When calls return, and what is durable then. The tests use a real mount, and a cluster in memory that they can pause.
 
+mod gates;
 mod lab;
 mod losses;
 
@@ -81,9 +82,9 @@ fn only_listed_and_marked_folders_are_in_fsync_mode() {
     let Some(lab) = Lab::new(CommitOn::Write) else {
         return;
     };
-    lab.served.set_fsync_folders(Some(super::FsyncFolders {
+    lab.served.set_folder_modes(Some(super::FolderModes {
         parent: vec!["all"],
-        names: vec!["listed".to_owned()],
+        children: vec![("listed".to_owned(), CommitOn::Fsync)],
         marks: vec!["marks"],
     }));
     for folder in ["all/listed/deep", "all/marked", "all/plain/listed", "marks"] {
@@ -185,7 +186,7 @@ fn a_truncation_at_open_is_never_durable_alone() {
 
         drop(File::create(&path).unwrap());
         match commit_on {
-            CommitOn::Write => assert_eq!(lab.durable("state"), b""),
+            CommitOn::Write | CommitOn::Output => assert_eq!(lab.durable("state"), b""),
             CommitOn::Fsync => until(|| after_a_commit().is_empty()),
         }
     }

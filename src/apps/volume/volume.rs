@@ -322,6 +322,11 @@ impl Volume {
         self.log.last()
     }
 
+    /// An upper bound on the size of the operations that are not committed yet.
+    pub fn pending_bytes(&self) -> u64 {
+        self.log.pending_bytes()
+    }
+
     /// Operations up to this one are durable.
     pub fn committed(&self) -> Op {
         self.log.committed()

@@ -9,7 +9,7 @@ use std::time::Duration;
 use synod_api::types::CopyState;
 use synod_command::output;
 use synod_guard::Failure;
-use synod_guard::copy::{self, CommitOn, Mode, Replication};
+use synod_guard::copy::{self, CommitMode, Mode, Replication};
 use synod_guard::failover;
 
 const LEASE_DEFAULT: Duration = Duration::from_secs(5);
@@ -75,34 +75,24 @@ pub(super) fn run(args: &ArgMatches) -> Result<u8, Failure> {
     let (options, volume) = (super::read(args)?, super::volume::read(args)?);
     let mode = match (volume.task, args.get_one::<String>("compose")) {
         (Some(task), _) => Mode::Task(task),
-        (None, Some(_)) if super::volume::commits_on(args, "fsync") => {
-            return Err(anyhow::anyhow!(
-                "--commit-on fsync is for a single program. See `volumes` in x-synod"
-            )
-            .into());
-        }
         (None, Some(text)) => Mode::Application(Box::new(synod_guard::application::set_up(
             text,
             &options.dir,
         )?)),
         (None, None) => Mode::Program,
     };
-    failover::run(&options, &read(args, mode), volume)
+    failover::run(&options, &read(args, mode)?, volume)
 }
 
-fn read(args: &ArgMatches, mode: Mode) -> Replication {
-    Replication {
+fn read(args: &ArgMatches, mode: Mode) -> anyhow::Result<Replication> {
+    let commit_on = args.get_one::<String>("commit-on").map(String::as_str);
+    Ok(Replication {
         mode,
         import: args.get_one("import").cloned(),
         lease: args.get_one("lease").copied().unwrap_or(LEASE_DEFAULT),
         waits: !args.get_flag("no-wait"),
         health: args.get_one("health").copied(),
         publishes: args.get_flag("publish"),
-        holds_output: super::volume::commits_on(args, "reply"),
-        commit_on: if super::volume::commits_on(args, "fsync") {
-            CommitOn::Fsync
-        } else {
-            CommitOn::Write
-        },
-    }
+        commit_mode: CommitMode::of_option(commit_on)?,
+    })
 }

@@ -113,8 +113,3 @@ fn bucket(args: &ArgMatches, option: &str) -> anyhow::Result<Option<BucketOption
         ca: ca.transpose().context("--bucket-ca")?,
     }))
 }
-
-pub(super) fn commits_on(args: &ArgMatches, mode: &str) -> bool {
-    args.get_one::<String>("commit-on")
-        .is_some_and(|it| it == mode)
-}

@@ -2,6 +2,7 @@
 //! sidecar. It writes only what passes the audit of `synod compose`.
 
 mod changes;
+mod commits;
 mod defaults;
 pub(crate) mod deployed;
 mod dotenv;

@@ -52,8 +52,8 @@ pub const OPTIONS: &[Row] = &[
         "Fence a running copy at once, instead of waiting as its standby",
         &[Risky("makes each start stop the running copy. Remove it, so that a second copy is a standby")]),
     row(Volume, "commit-on", Choice("WHEN", &["write", "fsync", "reply"]),
-        "With fsync, a host can undo every write that the program has not synced. With reply, the program's output \
-         waits for the cluster, and its writes do not [default: write]",
+        "With fsync, only syncs wait for the cluster, and a host can undo a single program's other writes. With reply, \
+         the program's output waits, and its calls do not [default: write]",
         &[Common]),
     row(Volume, "health", SocketAddress,
         "Serve /health, /live, /metrics and /approval on this IP:PORT, such as 127.0.0.1:9090",

@@ -1,11 +1,14 @@
 //! The private Docker engine: its process, its API, and the commands that use it.
 
 use super::container::Container;
+use crate::gate::{self, ENGINE_MTU};
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use serde_json::Value;
 use std::ffi::OsString;
 use std::fs::File;
+use std::net::Ipv4Addr;
+use std::path::Path;
 use std::pin::pin;
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
@@ -19,7 +22,10 @@ use tokio::time::{sleep, timeout};
 
 pub(super) const DATA: &str = "/var/lib/docker/synod/engine";
 pub(super) const RUN: &str = "/run/synod";
-const SOCKET: &str = "/run/synod/engine.sock";
+/// Only for the runner, because its answers bypass the output gate.
+pub(super) const SOCKET: &str = "/run/synod/runner-only.sock";
+/// It exists if the engine runs behind an output gate.
+const GATE_MARK: &str = "/run/synod/behind-gate";
 const FILE: &str = "/run/synod/compose.yaml";
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 const START_POLL: Duration = Duration::from_millis(25);
@@ -29,6 +35,23 @@ const START_TIMEOUT: Duration = Duration::from_secs(300);
 const START_ATTEMPTS_MAX: u32 = 4;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 const ANSWER_BYTES_MAX: u64 = 16 << 20;
+
+pub(super) fn put_behind_gate() -> std::io::Result<()> {
+    File::create(GATE_MARK).map(drop)
+}
+
+fn is_behind_gate() -> bool {
+    Path::new(GATE_MARK).exists()
+}
+
+/// Where the engine publishes the private ports. Anywhere but on loopback, the kernel forwards their connections, and not
+/// the engine's proxy. Behind a gate, nobody but guard can reach such an address.
+pub(super) fn host() -> Ipv4Addr {
+    match is_behind_gate() {
+        true => gate::PROGRAM,
+        false => Ipv4Addr::LOCALHOST,
+    }
+}
 
 /// A program of the engine's image. It gets none of guard's variables, which the host may have set.
 fn command(program: &str) -> Command {
@@ -146,6 +169,11 @@ impl Engine {
             format!("--exec-root={RUN}/engine"),
             format!("--pidfile={RUN}/engine.pid"),
         ]);
+        if is_behind_gate() {
+            command.arg(format!(
+                "--default-network-opt=bridge=com.docker.network.driver.mtu={ENGINE_MTU}"
+            ));
+        }
         Job::start(command)
     }
 

@@ -2,7 +2,8 @@
 //! describes the design.
 //!
 //! Two processes take part. Guard itself owns the published ports. Its program is the *runner*, which starts the engine
-//! and the services, and so is frozen and killed with them. The runner writes a report, which guard reads.
+//! and the services, and so is frozen and killed with them. The runner writes a report, which guard reads. It begins while
+//! its copy is a standby, and starts the services when a byte on its standard input says that the volume is mounted.
 
 mod checks;
 mod cleaning;
@@ -14,6 +15,7 @@ mod outcomes;
 mod ports;
 mod preparation;
 mod pulling;
+mod remote_control;
 mod report;
 mod runner;
 mod sessions;
@@ -34,9 +36,9 @@ use std::fs;
 use std::ops::ControlFlow;
 use std::path::Path;
 use synod_compose::paths::{DIR, ROOT, UNFINISHED, VOLUMES};
-use synod_compose::settings::Storage;
 use synod_compose::variables::GATEWAY_DOMAIN;
-use synod_mount::FsyncFolders;
+use synod_compose::{CommitMode, Waits};
+use synod_mount::{CommitOn, FolderModes};
 use tokio::signal::unix::{SignalKind, signal};
 
 const FILE: &str = "/run/synod/application.yaml";
@@ -73,13 +75,18 @@ pub fn set_up(text: &str, dir: &Path) -> anyhow::Result<Application> {
     Ok(application)
 }
 
-pub(crate) fn fsync_folders(application: &Application) -> FsyncFolders {
-    FsyncFolders {
+pub(crate) fn folder_modes(application: &Application, mode: CommitMode) -> FolderModes {
+    let children = application.volumes.iter().filter_map(|it| {
+        let commit_on = match application.waits_for(it, mode)? {
+            Waits::Call => CommitOn::Write,
+            Waits::Output => CommitOn::Output,
+            Waits::Nothing => CommitOn::Fsync,
+        };
+        Some((it.name.clone(), commit_on))
+    });
+    FolderModes {
         parent: vec![ROOT, VOLUMES],
-        names: application
-            .volumes_with(Storage::Fsync)
-            .map(str::to_owned)
-            .collect(),
+        children: children.collect(),
         marks: vec![ROOT, UNFINISHED],
     }
 }
@@ -92,6 +99,7 @@ pub(crate) async fn prepare(
 ) -> Result<ControlFlow<u8>, Failure> {
     ports::serve(application, &session.status, session.gate.clone())?;
     syslog::start(application, session.gate.clone()).context("cannot store the services' logs")?;
+    remote_control::serve(session.gate.clone()).context("cannot open the engine's socket")?;
     let app = session
         .client
         .app()
@@ -101,6 +109,13 @@ pub(crate) async fn prepare(
     let (code, stop) = program::wait_for_program(pid, signals).await?;
     processes::kill_all();
     program::wait_for_leftovers(None, signals).await?;
+    if session.gate.is_some() {
+        engine::put_behind_gate()?;
+        // The runner then has its own mount namespace, and begins before the volume is mounted.
+        const NONE: Option<&str> = None;
+        nix::mount::mount(NONE, DIR, NONE, nix::mount::MsFlags::MS_SHARED, NONE)
+            .with_context(|| format!("cannot share the mounts at {DIR}"))?;
+    }
     match (code, stop) {
         (0, None) => Ok(ControlFlow::Continue(())),
         _ => Ok(ControlFlow::Break(code)),

@@ -5,7 +5,7 @@
 
 use super::report::Report;
 use crate::copy::status::{Readiness, Status};
-use crate::gate::{Gate, Mark};
+use crate::gate::{self, Gate, Mark};
 use crate::relay::{self, ACCEPT_PAUSE, CONNECTIONS_MAX, Permit};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -65,8 +65,14 @@ impl Reports {
         let Some(Gate { barrier, .. }) = gate else {
             return Report::read();
         };
-        self.held
-            .get_or_insert_with(|| (Report::read(), barrier.mark()));
+        if self.held.is_none() {
+            let (report, mark) = (Report::read(), barrier.mark());
+            barrier.set_has_clients(!report.ports.is_empty() || report.readiness == Readiness::Up);
+            if report != self.shown {
+                barrier.request(mark);
+                self.held = Some((report, mark));
+            }
+        }
         if let Some((report, _)) = self.held.take_if(|it| barrier.is_committed(it.1)) {
             self.shown = report;
         }
@@ -196,20 +202,12 @@ async fn forward(mut client: TcpStream, route: &Route) -> io::Result<()> {
 }
 
 async fn to_service(client: impl AsyncRead + AsyncWrite, route: &Route) -> io::Result<()> {
-    let address = SocketAddr::from((Ipv4Addr::LOCALHOST, route.private));
     let mut service = match &route.gate {
-        Some(gate) => gate.connect(address).await?,
-        None => TcpStream::connect(address).await?,
+        Some(gate) => gate.connect(route.private).await?,
+        None => TcpStream::connect((Ipv4Addr::LOCALHOST, route.private)).await?,
     };
     relay::begin(&service)?;
-    match &route.gate {
-        Some(gate) => {
-            gate.barrier
-                .both_ways(client, &mut service, &*route.permit)
-                .await?
-        }
-        None => relay::both_ways(client, &mut service, &*route.permit).await?,
-    }
+    gate::both_ways(route.gate.as_deref(), client, &mut service, &*route.permit).await?;
     relay::finish(&service)
 }
 

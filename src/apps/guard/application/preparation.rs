@@ -26,7 +26,7 @@ pub(super) async fn run(
     stop: impl Future<Output = ()>,
 ) -> Result<()> {
     let mut stop = std::pin::pin!(stop);
-    compose.write_file(&engine_file(application, &BTreeSet::new()))?;
+    compose.write_file(&engine_file(application, &BTreeSet::new(), engine::host()))?;
     Report::starting("checking the images").publish()?;
     let mut engine = Engine::start(Some(File::create(LOG)?))?;
     let attempts = async {

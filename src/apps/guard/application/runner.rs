@@ -16,6 +16,7 @@ use anyhow::{Result, anyhow, bail, ensure};
 use futures_util::future::join_all;
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
+use std::io::Read;
 use std::path::Path;
 use std::pin::pin;
 use std::process::Stdio;
@@ -24,6 +25,7 @@ use synod_compose::dependencies::Dependencies;
 use synod_compose::paths::{DIR, LOCAL};
 use synod_compose::settings::Storage;
 use synod_compose::{Application, Database, OwnerAccess, Port, engine_file};
+use synod_session::on_thread;
 use tokio::process::Command;
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
@@ -47,6 +49,11 @@ pub(super) async fn run(
     stop: impl Future<Output = ()>,
 ) -> Result<()> {
     let mut stop = pin!(stop);
+    let mut engine = Engine::start(None)?;
+    let are_created = tokio::select! {
+        ended = engine.during(stand_by(application, compose)) => ended??,
+        () = &mut stop => return engine.stop().await,
+    };
     let folders = match Folders::open(Path::new(DIR), application.settings.adopt.as_deref()) {
         Ok(folders) => folders,
         // Every copy would refuse, and the owner of a CVM can read only the health port.
@@ -57,13 +64,14 @@ pub(super) async fn run(
         }
     };
     Report::starting(STARTING).publish()?;
-    let mut engine = Engine::start(None)?;
     let unfinished = lay_out(application, &folders)?;
     let _parts = files::Parts::mount(application, Path::new(DIR))?;
     let sessions = Sessions::new(application, compose, &folders);
     let serve = async {
-        write_file(application, compose, &unfinished).await?;
-        create(application, compose, &folders, &sessions, unfinished).await?;
+        if !are_created || !unfinished.is_empty() {
+            write_file(application, compose, &unfinished).await?;
+            create(application, compose, &folders, &sessions, unfinished).await?;
+        }
         sessions.set_ready();
         supervise(application, compose, &folders).await
     };
@@ -79,6 +87,25 @@ pub(super) async fn run(
         engine.stop().await
     };
     wind_down(result, stop_all, STOP_TIMEOUT).await
+}
+
+/// Waits until guard has mounted the volume. Meanwhile it creates the containers, which starts nothing and touches no
+/// volume. Returns whether they all exist.
+async fn stand_by(application: &Application, compose: &Compose) -> Result<bool> {
+    let mut are_created = false;
+    if !synod_mount::is_mounted(Path::new(DIR))? {
+        write_file(application, compose, &BTreeSet::new()).await?;
+        // It fails if a service mounts a single file of a volume.
+        are_created = Job::error_of(compose.command(&["create"]), "")
+            .await?
+            .is_none();
+    }
+    on_thread(|| Ok(std::io::stdin().read_exact(&mut [0])?)).await?;
+    ensure!(
+        synod_mount::is_mounted(Path::new(DIR))?,
+        "the volume is not mounted at {DIR}"
+    );
+    Ok(are_created)
 }
 
 /// Runs `stop_all`. After a failure it gets only `limit`, or a copy whose engine hangs would keep the lease for ever. A
@@ -115,7 +142,7 @@ async fn write_file(
     compose: &Compose,
     unfinished: &BTreeSet<String>,
 ) -> Result<()> {
-    let mut file = engine_file(application, unfinished);
+    let mut file = engine_file(application, unfinished, engine::host());
     for (_, service) in file.entry("services").entries_mut() {
         // A request times out during a freeze. The file's own check is then still found.
         let image = engine::image(service.get("image").text().unwrap_or_default()).await;
@@ -133,7 +160,8 @@ async fn create(
     mut unfinished: BTreeSet<String>,
 ) -> Result<()> {
     // This copies the images' files into the new volumes, and starts nothing.
-    if let Some(error) = Job::error_of(compose.command(&["create"]), "").await? {
+    if let Some(error) = Job::error_of(compose.command(&["create", "--force-recreate"]), "").await?
+    {
         tracing::info!("{error}");
         const FAILURE: &str = "Docker Compose cannot create the containers";
         Report::starting(format!("{FAILURE}. Guard's log has its error")).publish()?;
@@ -195,10 +223,7 @@ async fn first_start(
         bail!("the first start of {service} has failed. The next start begins it again");
     }
     // Its open files would stay in fsync mode, which applies to every unfinished volume.
-    if application
-        .volumes_with(Storage::Write)
-        .any(|it| it == database.volume)
-    {
+    if !application.is_synced_database(&database.volume) {
         ensure!(
             compose.run(&["stop", service]).await?,
             "Docker Compose cannot stop {service}"
@@ -358,7 +383,8 @@ impl Probes {
                 |it: &&Container| it.service == port.service && it.listening.contains(&port.target);
             let pid = containers.iter().find(serves)?.pid;
             let is_known = self.0.get(&port.public) == Some(&pid);
-            (proxies.contains(&port.private) && (is_known || reaches(port, pid).await))
+            (proxies.contains(&port.private)
+                && (is_known || reaches(engine::host(), port, pid).await))
                 .then_some((port.public, pid))
         };
         let reached = join_all(ports.iter().map(probe)).await;

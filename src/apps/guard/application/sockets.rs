@@ -52,11 +52,11 @@ pub(super) fn own_listeners() -> BTreeSet<u16> {
 }
 
 /// Whether a connection to the private port arrives in the container of this process. That it is accepted proves
-/// nothing, because the engine's proxy accepts before it connects.
-pub(super) async fn reaches(port: &Port, pid: u64) -> bool {
+/// nothing, because the engine's proxy on loopback accepts before it connects.
+pub(super) async fn reaches(host: Ipv4Addr, port: &Port, pid: u64) -> bool {
     let before = sockets(pid);
     let probe = async {
-        let stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port.private)).await?;
+        let stream = TcpStream::connect((host, port.private)).await?;
         loop {
             sleep(PROBE_POLL).await;
             match stream.try_read(&mut [0]) {
@@ -105,7 +105,10 @@ mod tests {
                 private,
                 target: service.1,
             };
-            assert_eq!(reaches(&port, std::process::id().into()).await, expected);
+            assert_eq!(
+                reaches(Ipv4Addr::LOCALHOST, &port, std::process::id().into()).await,
+                expected
+            );
         }
     }
 }

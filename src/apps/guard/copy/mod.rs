@@ -12,10 +12,11 @@ pub(crate) mod status;
 pub use control::Names;
 pub use health::check as check_health;
 pub(crate) use reports::{own_name, plain_name};
-pub use synod_mount::{CommitOn, detach_stale};
+pub use synod_compose::CommitMode;
+pub use synod_mount::detach_stale;
 
 use super::failure::{Exit, Failure};
-use super::gate::{Gate, Publisher};
+use super::gate::{Gate, Subject};
 use super::options::Options;
 use super::processes;
 use super::program::{self, Signals};
@@ -32,6 +33,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use synod_compose::Application;
+use synod_mount::CommitOn;
 
 /// Entries that may be beneath the mount. Guard keeps its own files in the second.
 const IGNORED: [&str; 2] = ["lost+found", ".synod"];
@@ -46,9 +48,7 @@ pub struct Replication {
     pub mode: Mode,
     pub lease: Duration,
     pub waits: bool,
-    pub commit_on: CommitOn,
-    /// `--commit-on reply`: the program's output waits for the commits, and its calls do not.
-    pub holds_output: bool,
+    pub commit_mode: CommitMode,
     pub health: Option<SocketAddr>,
     /// Each copy reports its host name and its state to the cluster's operators.
     pub publishes: bool,
@@ -65,6 +65,15 @@ pub enum Mode {
 }
 
 impl Replication {
+    /// The mode of the mount. With [`CommitOn::Output`], the program runs behind an output gate.
+    pub(crate) fn commit_on(&self) -> CommitOn {
+        match (self.commit_mode, self.application()) {
+            (CommitMode::Write, _) => CommitOn::Write,
+            (CommitMode::Fsync, None) => CommitOn::Fsync,
+            (CommitMode::Fsync, Some(_)) | (CommitMode::Reply, _) => CommitOn::Output,
+        }
+    }
+
     pub(crate) fn application(&self) -> Option<&Application> {
         match &self.mode {
             Mode::Application(application) => Some(application),
@@ -109,9 +118,9 @@ pub(crate) fn serve(
     let status = Arc::new(Status::new()?);
     let result = program::serve(Box::pin(async {
         let mut signals = Signals::listen()?;
-        let holds_output = replication.holds_output && mounts;
+        let holds_output = replication.commit_on() == CommitOn::Output && mounts;
         let gate = holds_output
-            .then(|| open_gate(replication, &status))
+            .then(|| open_gate(replication, dir, &status))
             .transpose()?;
         if let Some(address) = replication.health {
             let names = Names {
@@ -176,15 +185,20 @@ pub fn show_failure(address: SocketAddr, names: Names, compose: &str) -> anyhow:
     })?
 }
 
-fn open_gate(replication: &Replication, status: &Arc<Status>) -> anyhow::Result<Arc<Gate>> {
-    let publisher = match replication.application() {
-        Some(application) => application
-            .require_held_output()
-            .map(|()| Publisher::Caller)?,
-        None => Publisher::Gate,
+fn open_gate(
+    replication: &Replication,
+    dir: &Path,
+    status: &Arc<Status>,
+) -> anyhow::Result<Arc<Gate>> {
+    let (mode, status) = (replication.commit_mode, Arc::clone(status));
+    let subject = match replication.application() {
+        Some(application) => {
+            application.require_mode(mode)?;
+            Subject::Application(application, mode)
+        }
+        None => Subject::Program(dir),
     };
-    let status = Arc::clone(status);
-    Gate::new(Box::new(move || status.may_run()), publisher).map(Arc::new)
+    Gate::new(Box::new(move || status.may_run()), subject).map(Arc::new)
 }
 
 fn gateway_domain(application: &Application) -> Option<String> {

@@ -2,9 +2,8 @@
 //! runner, as it does a client's connection. So their output waits for the lease and the output gate.
 
 use super::status::Status;
-use crate::gate::Gate;
+use crate::gate::{self, Gate};
 use crate::logs::{Log, Reader};
-use crate::relay;
 use anyhow::{Context, Result, bail, ensure};
 use std::sync::Arc;
 use std::time::Duration;
@@ -166,10 +165,7 @@ impl Sessions {
         write_frame(&mut runner, request).await?;
         let status = Arc::clone(&self.status);
         let permit = move || status.takes_clients();
-        match &self.gate {
-            Some(gate) => gate.barrier.both_ways(stream, runner, &permit).await,
-            None => relay::both_ways(stream, runner, &permit).await,
-        }
+        gate::both_ways(self.gate.as_deref(), stream, runner, &permit).await
     }
 }
 

@@ -34,7 +34,7 @@ pub(crate) struct Session {
     pub status: Arc<Status>,
     /// The directory beneath all of guard's mounts. Its path may lead to a read-only cover, even before the takeover.
     pub disk: File,
-    /// Set with `--commit-on reply`.
+    /// Set if the program runs behind an output gate.
     pub gate: Option<Arc<Gate>>,
     runtime: Handle,
     /// Refusals are unsigned, so they do not end a program that runs.

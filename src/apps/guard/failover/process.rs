@@ -10,12 +10,13 @@ use crate::program::{self, Signals};
 use crate::{keyboard, processes};
 use anyhow::Context;
 use rustix::fs::{Mode, OFlags};
-use rustix::process::{self, DumpableBehavior, Pid, Signal};
+use rustix::process::{self, DumpableBehavior, Pid, Signal, WaitId, WaitIdOptions};
 use rustix::thread::{self, CapabilitySet};
 use std::ffi::{OsStr, OsString};
-use std::io::{self, ErrorKind};
+use std::io::{self, ErrorKind, Write};
 use std::os::unix::process::CommandExt;
 use std::path::Path;
+use std::process::Stdio;
 use std::time::Duration;
 use tokio::signal::unix::{self, SignalKind};
 use tokio::time::timeout;
@@ -31,14 +32,49 @@ const GUARD_ENDED: &str = "guard has ended, so the program does not start";
 /// remaining processes. After another code, it waits for `stop_timeout` if the program was asked to stop.
 ///
 /// It must be called on the main thread, since the death signal follows the parent's thread.
-pub(crate) fn spawn_keeper(options: &Options, gate: Option<&Gate>) -> io::Result<Pid> {
+pub(crate) fn spawn_keeper(
+    options: &Options,
+    gate: Option<&Gate>,
+    input: Stdio,
+) -> io::Result<Pid> {
     let timeout_ms = options.commit_timeout.as_millis().to_string();
     let words = step_words(&[KEEP, &timeout_ms], &options.dir, &options.program);
-    let Some(gate) = gate else {
-        return program::spawn(&words);
-    };
-    let child = keyboard::unblocked(|| gate.spawn(program::command(&words), &options.socket))?;
+    let mut command = program::command(&words);
+    command.stdin(input);
+    let child = keyboard::unblocked(|| match gate {
+        Some(gate) => gate.spawn(command, &options.socket),
+        None => command.spawn(),
+    })?;
     Ok(Pid::from_child(&child))
+}
+
+/// The keeper of an application's runner. It starts before the takeover, so that the private engine is ready by then.
+pub(crate) struct WaitingRunner {
+    pub pid: Pid,
+    input: io::PipeWriter,
+}
+
+impl WaitingRunner {
+    pub(crate) fn spawn(options: &Options, gate: Option<&Gate>) -> io::Result<Self> {
+        let (reader, input) = io::pipe()?;
+        let pid = spawn_keeper(options, gate, reader.into())?;
+        Ok(Self { pid, input })
+    }
+
+    /// Lets it start the services. The volume must be mounted.
+    pub(crate) fn release(&self) {
+        // If it has ended, its exit code says why.
+        drop((&self.input).write_all(&[0]));
+    }
+
+    /// Returns if it ends by itself. A standby that could not run the application must not take the lease.
+    pub(crate) async fn failure(&self) -> Failure {
+        let options = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
+        while matches!(process::waitid(WaitId::Pid(self.pid), options), Ok(None)) {
+            tokio::time::sleep(CHECK_INTERVAL).await;
+        }
+        Exit::Failed.with("the private engine of this standby has ended")
+    }
 }
 
 /// The command that runs [`exec`] in a child, because safe Rust can run no code between fork and exec.

@@ -2,7 +2,7 @@
 
 use super::driver::{Driver, Order};
 use super::freezer::Freezer;
-use super::process;
+use super::process::{self, WaitingRunner};
 use super::requests::Requests;
 use super::standbys::Standbys;
 use crate::copy::Replication;
@@ -14,6 +14,7 @@ use crate::processes;
 use crate::program::{self, Signals, StopRequests};
 use crate::volume::{Engine, Mounted};
 use std::ops::ControlFlow;
+use std::process::Stdio;
 use std::time::{Duration, Instant};
 use synod_api::types::CopyState;
 use synod_volume::failover::Event;
@@ -58,7 +59,9 @@ pub(super) async fn supervise(
 ) -> Result<u8, Failure> {
     let requests = Requests::new(session, replication.lease);
     let mut driver = Driver::new(&requests, engine, replication);
+    let spawn = |_| WaitingRunner::spawn(options, session.gate.as_deref());
     let supervisor = Supervisor {
+        runner: replication.application().map(spawn).transpose()?,
         options,
         replication,
         session,
@@ -71,14 +74,14 @@ pub(super) async fn supervise(
             // No process may outlive the mount, because it would write to the disk beneath.
             session.stop(Exit::Failed.with("guard has ended"));
             drop(mounted);
-            if let Some(gate) = &session.gate {
-                gate.clean_up();
-            }
             result
         }
         Ok(ControlFlow::Break(code)) => Ok(code),
         Err(why) => Err(why),
     };
+    if let Some(gate) = &session.gate {
+        gate.clean_up();
+    }
     session.status.set_phase(Phase::Stopping);
     tokio::join!(driver.stop(), supervisor.standbys.withdraw());
     result
@@ -89,6 +92,7 @@ struct Supervisor<'a> {
     replication: &'a Replication,
     session: &'a Session,
     standbys: Standbys<'a>,
+    runner: Option<WaitingRunner>,
 }
 
 impl Supervisor<'_> {
@@ -101,6 +105,7 @@ impl Supervisor<'_> {
             let order = tokio::select! {
                 order = Box::pin(driver.next_order(None)) => order?,
                 why = Box::pin(engine.follow()) => return Err(why),
+                Some(why) = async { Some(self.runner.as_ref()?.failure().await) } => return Err(why),
                 never = Box::pin(self.standbys.announce()) => match never {},
             };
             assert!(order == Order::TakeOver, "only a holder hands over");
@@ -168,9 +173,13 @@ impl Supervisor<'_> {
             }
         }
         let gate = self.session.gate.as_deref();
-        let pid = process::spawn_keeper(options, gate)?;
+        let pid = match &self.runner {
+            Some(runner) => runner.pid,
+            None => process::spawn_keeper(options, gate, Stdio::inherit())?,
+        };
         // It starts after the spawn, which would wait for ever for a child that is stopped before its `exec`.
         let freezer = Freezer::start(status)?;
+        self.runner.iter().for_each(WaitingRunner::release);
         let (code, stop) = program::wait_for_program(pid, signals).await?;
         processes::kill_all();
         let finish = async {

@@ -1,12 +1,12 @@
 //! The files that the program sees in place of the real ones: a socket that leads to the guest agent through the gate,
-//! and a `resolv.conf` whose name server it can reach.
+//! a `resolv.conf` whose name server it can reach, and its own descriptors in place of guard's.
 //!
 //! Guard prepares them in a folder, each with a link to its target. The program's last step mounts them.
 
 use super::barrier::Barrier;
 use super::link::NAME_SERVER;
 use super::namespace::unshare;
-use crate::relay::{ACCEPT_PAUSE, CONNECTIONS_MAX};
+use crate::relay;
 use nix::mount::{MsFlags, mount};
 use rand_core::{OsRng, RngCore};
 use rustix::thread::UnshareFlags;
@@ -18,13 +18,15 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
 use tokio::net::{UnixListener, UnixStream};
-use tokio::sync::Semaphore;
 
 /// Names the folder to the steps between guard and the program.
 const VARIABLE: &str = "SYNOD_GUARD_COVERS";
+/// How the folder's path begins. Every container has /dev/shm, even one whose image is empty or read-only.
+pub(super) const FOLDERS: &str = "/dev/shm/synod-gate-";
 const RESOLV_CONF: &str = "/etc/resolv.conf";
 const AGENT: &str = "agent";
 const RESOLVER: &str = "resolver";
+const GUARD: &str = "guard";
 /// The extension of the link to a cover's target.
 const TARGET: &str = "target";
 
@@ -45,8 +47,7 @@ impl Covers {
             );
         }
         Self {
-            // Every container has it, even one whose image is empty or read-only.
-            folder: PathBuf::from(format!("/dev/shm/synod-gate-{:016x}", OsRng.next_u64())),
+            folder: PathBuf::from(format!("{FOLDERS}{:016x}", OsRng.next_u64())),
             resolver,
             name_server,
         }
@@ -74,6 +75,10 @@ impl Covers {
         // If this fails, only guard's own user can reach a socket that is not public.
         drop(chown(&path, Some(real.uid()), Some(real.gid())));
         tokio::spawn(serve_agent(listener, agent.to_owned(), Arc::clone(barrier)));
+        self.add(
+            GUARD,
+            Path::new(&format!("/proc/{}/fd", std::process::id())),
+        )?;
         command.env(VARIABLE, &self.folder);
         Ok(())
     }
@@ -115,21 +120,15 @@ fn has_only_ipv6_servers(text: &str) -> bool {
 }
 
 async fn serve_agent(listener: UnixListener, agent: PathBuf, barrier: Arc<Barrier>) {
-    let slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
-    while let Ok(slot) = Arc::clone(&slots).acquire_owned().await {
-        let Ok((program, _)) = listener.accept().await else {
-            tokio::time::sleep(ACCEPT_PAUSE).await;
-            continue;
-        };
+    let serve = |program| {
         let (agent, barrier) = (agent.clone(), Arc::clone(&barrier));
-        tokio::spawn(async move {
-            let _slot = slot;
+        async move {
             barrier.settle().await?;
-            barrier
-                .both_ways(UnixStream::connect(agent).await?, program, &|| true)
-                .await
-        });
-    }
+            let agent = UnixStream::connect(agent).await?;
+            barrier.both_ways(agent, program, &|| true).await
+        }
+    };
+    relay::accept_all(listener, serve).await;
 }
 
 /// If this thread is about to run a program behind a gate, gives it a mount namespace with the covers.
@@ -148,6 +147,11 @@ pub(crate) fn apply(program: &mut Command) -> io::Result<()> {
             let target = fs::read_link(cover.with_extension(TARGET))?;
             mount(Some(&cover), &target, NONE, MsFlags::MS_BIND, NONE)?;
         }
+    }
+    // Programs in a container write to /proc/1/fd/1, which is the container's log.
+    let guards = fs::read_link(folder.join(GUARD).with_extension(TARGET))?;
+    for target in [&guards, Path::new("/proc/1/fd")] {
+        mount(Some("/proc/self/fd"), target, NONE, MsFlags::MS_BIND, NONE)?;
     }
     Ok(())
 }

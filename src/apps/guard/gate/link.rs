@@ -2,9 +2,7 @@
 
 use super::netlink::{self, Device};
 use nix::sys::socket::bind;
-use rustix::net::{
-    self, AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, eth, sockopt,
-};
+use rustix::net::{self, AddressFamily, RecvFlags, SocketFlags, SocketType, eth, sockopt};
 use std::io;
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -13,15 +11,20 @@ use tokio::io::unix::AsyncFd;
 
 /// The program's gateway, at which it reaches guard's own loopback. RFC 7335 reserves these addresses for such links.
 const GATEWAY: Ipv4Addr = Ipv4Addr::new(192, 0, 0, 1);
-pub(super) const PROGRAM: Ipv4Addr = Ipv4Addr::new(192, 0, 0, 2);
+pub(crate) const PROGRAM: Ipv4Addr = Ipv4Addr::new(192, 0, 0, 2);
 /// Stands for a name server on guard's loopback, such as Docker's.
 pub(super) const NAME_SERVER: Ipv4Addr = Ipv4Addr::new(192, 0, 0, 3);
 /// The source of the connections that are turned back to guard's listeners.
 pub(super) const TRANSLATOR: Ipv4Addr = Ipv4Addr::new(192, 0, 0, 4);
 const PREFIX_BITS: u8 = 29;
+/// The source of remote clients' connections (RFC 7600). Programs trust their own addresses and subnets, so it is in
+/// none of them, and no device has it.
+pub(super) const CLIENTS: Ipv4Addr = Ipv4Addr::new(192, 0, 0, 8);
 
 /// A single program's datagrams then need no fragments, which the gate drops.
 const MTU: usize = u16::MAX as usize;
+/// For the networks of a private engine. Guard handles each outbound packet, so few large ones are much faster.
+pub(crate) const ENGINE_MTU: usize = MTU - 15;
 const ETHERNET_BYTES: usize = 14;
 pub(super) const FRAME_BYTES_MAX: usize = ETHERNET_BYTES + MTU;
 const QUEUE_BYTES: usize = 8 << 20;
@@ -58,6 +61,7 @@ impl Link {
             .try_for_each(netlink::set_up)?;
         netlink::add_address(NEAR.index, PROGRAM, PREFIX_BITS)?;
         netlink::add_default_route(GATEWAY)?;
+        netlink::add_local_route(LOOPBACK_INDEX, CLIENTS)?;
         let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
         let socket =
             net::socket_with(AddressFamily::PACKET, SocketType::RAW, flags, Some(eth::IP))?;
@@ -91,7 +95,7 @@ impl Link {
     /// Sends an IP packet to the program. Like any link, it may lose it.
     pub(super) fn send(&self, packet: &[u8]) {
         const IPV4: [u8; 2] = [8, 0];
-        let frame = [&NEAR.address[..], &FAR.address, &IPV4, packet].concat();
-        let _ = net::send(self.socket.get_ref(), &frame, SendFlags::empty());
+        let frame = [&NEAR.address[..], &FAR.address, &IPV4, packet].map(io::IoSlice::new);
+        let _ = rustix::io::writev(self.socket.get_ref(), &frame);
     }
 }

@@ -1,9 +1,10 @@
 //! Opens each TCP port on which a single program listens, at the same address in guard's network.
 
 use super::barrier::Barrier;
-use super::link::PROGRAM;
+use super::link::{CLIENTS, PROGRAM};
 use super::namespace::Namespace;
 use crate::relay::{ACCEPT_PAUSE, CONNECTIONS_MAX};
+use nix::sys::socket::{setsockopt, sockopt::IpBindAddressNoPort};
 use rustix::net::{self, AddressFamily, SocketFlags, SocketType, sockopt};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -180,6 +181,11 @@ pub(super) async fn connect(
         SocketAddr::V4(_) => TcpSocket::new_v4,
         SocketAddr::V6(_) => TcpSocket::new_v6,
     })?;
+    if address.ip() == PROGRAM {
+        // The port is then chosen for each destination, as without a bind.
+        setsockopt(&socket, IpBindAddressNoPort, &true)?;
+        socket.bind((CLIENTS, 0).into())?;
+    }
     let connected = socket.connect(address).await;
     if connected.is_err() {
         barrier.settle().await?;

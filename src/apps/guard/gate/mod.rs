@@ -1,9 +1,10 @@
-//! `--commit-on reply`: the *output gate*. The program's file operations return at once, and guard holds what the
-//! program sends until the earlier ones are committed. `docs/design/output-gate.md` describes the design.
+//! The *output gate*. The program's file operations return at once, and guard holds what the program sends until the
+//! earlier ones are committed. `docs/design/output-gate.md` describes the design.
 //!
 //! The program's network namespace has no link to any other, so nothing leaves it once guard is gone.
 
 mod barrier;
+mod bypasses;
 mod connections;
 mod covers;
 mod datagrams;
@@ -13,9 +14,11 @@ mod namespace;
 mod netlink;
 mod packet;
 mod streams;
+mod transfer;
 
 pub(crate) use barrier::{Barrier, Mark};
 pub(crate) use covers::apply as apply_covers;
+pub(crate) use link::{ENGINE_MTU, PROGRAM};
 
 use crate::relay::{self, Permit};
 use anyhow::{Context, Result};
@@ -26,11 +29,13 @@ use link::Link;
 use namespace::Namespace;
 use packet::{Packet, Protocol};
 use std::io;
-use std::net::SocketAddr;
 use std::path::Path;
 use std::process::{Child, Command};
 use std::sync::Arc;
 use std::time::Duration;
+use synod_compose::{Application, CommitMode};
+use synod_mount::GateRules;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
@@ -38,7 +43,7 @@ use tokio::time::timeout;
 
 /// How long slow clients get for the last output, once the program has ended.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
-const REFUSAL: &str = "--commit-on reply cannot hold the program's output";
+const REFUSAL: &str = "guard cannot hold the program's output";
 
 pub(crate) struct Gate {
     pub barrier: Arc<Barrier>,
@@ -50,19 +55,44 @@ pub(crate) struct Gate {
     runtime: Handle,
 }
 
-/// Who opens the ports through which clients reach the program.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Publisher {
-    /// The gate opens each port on which the program listens.
-    Gate,
-    Caller,
+/// What runs behind a gate.
+#[derive(Clone, Copy)]
+pub(crate) enum Subject<'a> {
+    /// A single program with this directory. The gate opens each port on which it listens.
+    Program(&'a Path),
+    Application(&'a Application, CommitMode),
+}
+
+impl Subject<'_> {
+    fn rules(self) -> GateRules {
+        match self {
+            Self::Program(_) => GateRules::default(),
+            Self::Application(_, mode) => GateRules {
+                syncs_wait: mode == CommitMode::Fsync,
+                is_private: true,
+            },
+        }
+    }
+}
+
+/// [`relay::both_ways`], through the gate if there is one.
+pub(crate) async fn both_ways(
+    gate: Option<&Gate>,
+    peer: impl AsyncRead + AsyncWrite,
+    program: impl AsyncRead + AsyncWrite,
+    permit: &Permit,
+) -> io::Result<()> {
+    match gate {
+        Some(gate) => gate.barrier.both_ways(peer, program, permit).await,
+        None => relay::both_ways(peer, program, permit).await,
+    }
 }
 
 impl Gate {
     /// Creates the program's network. It fails if some output would get past the gate.
-    pub(crate) fn new(has_lease: Box<Permit>, publisher: Publisher) -> Result<Self> {
+    pub(crate) fn new(has_lease: Box<Permit>, subject: Subject<'_>) -> Result<Self> {
         streams::refuse_inherited().context(REFUSAL)?;
-        let advice = "Run guard as root, with the capabilities SYS_ADMIN, NET_ADMIN and NET_RAW";
+        let advice = "Run guard as root, with the capabilities SYS_ADMIN, NET_ADMIN and NET_RAW, or commit on write";
         let failed =
             |why| anyhow::anyhow!("{REFUSAL}, because it cannot create a network: {why}. {advice}");
         let namespace = Arc::new(Namespace::create().map_err(failed)?);
@@ -82,13 +112,14 @@ impl Gate {
                 .map_err(failed)?
         };
         relay::raise_file_limit();
-        let barrier = Arc::new(Barrier::new(has_lease));
+        let barrier = Arc::new(Barrier::new(has_lease, subject.rules()));
         handle.spawn(route(
             Arc::new(link),
             Arc::clone(&namespace),
             Arc::clone(&barrier),
         ));
-        if publisher == Publisher::Gate {
+        bypasses::watch(subject, &namespace, &barrier, &handle)?;
+        if matches!(subject, Subject::Program(_)) {
             let tables = namespace.within(listeners::Tables::open)?;
             handle.spawn(listeners::mirror(
                 tables,
@@ -134,9 +165,9 @@ impl Gate {
         self.covers.remove();
     }
 
-    /// Connects to an address in the program's network.
-    pub(crate) async fn connect(&self, address: SocketAddr) -> io::Result<TcpStream> {
-        listeners::connect(&self.namespace, &self.barrier, address).await
+    /// Connects to this port of [`PROGRAM`], for a remote client.
+    pub(crate) async fn connect(&self, port: u16) -> io::Result<TcpStream> {
+        listeners::connect(&self.namespace, &self.barrier, (PROGRAM, port).into()).await
     }
 }
 

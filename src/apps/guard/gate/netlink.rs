@@ -21,10 +21,16 @@ const IFLA_INFO_KIND: u16 = 1;
 const IFLA_INFO_DATA: u16 = 2;
 const VETH_INFO_PEER: u16 = 1;
 const IFA_LOCAL: u16 = 2;
+const RTA_DST: u16 = 1;
+const RTA_OIF: u16 = 4;
 const RTA_GATEWAY: u16 = 5;
 const RT_TABLE_MAIN: u8 = 254;
+const RT_TABLE_LOCAL: u8 = 255;
+const RT_SCOPE_UNIVERSE: u8 = 0;
+const RT_SCOPE_HOST: u8 = 254;
 const RTPROT_BOOT: u8 = 3;
 const RTN_UNICAST: u8 = 1;
+const RTN_LOCAL: u8 = 2;
 
 /// One end of a pair of virtual Ethernet devices.
 pub(super) struct Device {
@@ -69,24 +75,29 @@ pub(super) fn add_address(index: u32, address: Ipv4Addr, prefix_bits: u8) -> io:
 }
 
 pub(super) fn add_default_route(gateway: Ipv4Addr) -> io::Result<()> {
-    let header = [
-        AF_INET,
-        0,
-        0,
-        0,
-        RT_TABLE_MAIN,
-        RTPROT_BOOT,
-        0,
-        RTN_UNICAST,
-        0,
-        0,
-        0,
-        0,
-    ];
-    request(
-        RTM_NEWROUTE,
-        &[&header[..], &attribute(RTA_GATEWAY, &gateway.octets())].concat(),
-    )
+    let header = route(0, RT_TABLE_MAIN, RT_SCOPE_UNIVERSE, RTN_UNICAST);
+    let gateway = attribute(RTA_GATEWAY, &gateway.octets());
+    request(RTM_NEWROUTE, &[header, gateway].concat())
+}
+
+/// Lets sockets use this address, although no device lists it.
+pub(super) fn add_local_route(index: u32, address: Ipv4Addr) -> io::Result<()> {
+    let header = route(32, RT_TABLE_LOCAL, RT_SCOPE_HOST, RTN_LOCAL);
+    let (to, device) = (
+        attribute(RTA_DST, &address.octets()),
+        attribute(RTA_OIF, &index.to_ne_bytes()),
+    );
+    request(RTM_NEWROUTE, &[header, to, device].concat())
+}
+
+/// An `rtmsg` without flags.
+fn route(prefix_bits: u8, table: u8, scope: u8, kind: u8) -> Vec<u8> {
+    [
+        [AF_INET, prefix_bits, 0, 0],
+        [table, RTPROT_BOOT, scope, kind],
+        [0; 4],
+    ]
+    .concat()
 }
 
 /// An `ifinfomsg` that sets these flags.

@@ -17,9 +17,11 @@ const IDLE_WAIT: Duration = Duration::from_secs(1);
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// How long a clean stop waits for deletes. The next run takes what is left for orphans, and keeps it for a month.
 const DELETES_WAIT: Duration = Duration::from_secs(2);
-/// The writers that a commit has released get this share of its duration to join the next one.
-const GATHER_DIVISOR: u32 = 8;
-const GATHER_MAX: Duration = Duration::from_millis(10);
+/// The writers that a commit has released get this share of its duration to join the next one, as long as they keep coming.
+const GATHER_DIVISOR: u32 = 2;
+const GATHER_MAX: Duration = Duration::from_millis(40);
+/// They count as no longer coming after this share of that time.
+const GAP_DIVISOR: u32 = 4;
 pub(super) const REPAIRED: &str = "warning: stored records were missing or changed, and are written again. Unless the \
     cluster was just recovered or restored, a node may be compromised";
 
@@ -71,7 +73,8 @@ impl Committer {
             if !self.served.wait(IDLE_WAIT, Volume::wants_commit_now) {
                 continue;
             }
-            self.served.gather(GATHER_MAX.min(took / GATHER_DIVISOR));
+            let limit = GATHER_MAX.min(took / GATHER_DIVISOR);
+            self.served.gather(limit / GAP_DIVISOR, limit);
             let started = Instant::now();
             self.persist(|writer, served| writer.commit(served))?;
             took = started.elapsed();

@@ -12,8 +12,7 @@ use std::cell::{Cell, RefCell};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use synod_client::KeyEpoch;
-use synod_mount::CommitOn;
-use synod_mount::FsyncFolders;
+use synod_mount::{CommitOn, FolderModes};
 use synod_volume::{Error, Follower, Obstacle, PackId, Reading, VolumeId, recovery};
 
 const FOLLOW_INTERVAL: Duration = Duration::from_secs(1);
@@ -27,7 +26,7 @@ pub(crate) struct Engine {
     pub(super) context: Arc<Context>,
     follower: Arc<Mutex<Follower>>,
     commit_on: CommitOn,
-    fsync_folders: Option<FsyncFolders>,
+    folder_modes: Option<FolderModes>,
     has_waited: Cell<bool>,
     /// A start that needs an approval waits for it, because the owner of a CVM can read only the health port.
     awaits_approval: bool,
@@ -43,10 +42,10 @@ impl Engine {
         Ok(Self {
             context: Arc::new(context),
             follower: Arc::new(Mutex::new(follower)),
-            commit_on: replication.commit_on,
-            fsync_folders: replication
+            commit_on: replication.commit_on(),
+            folder_modes: replication
                 .application()
-                .map(crate::application::fsync_folders),
+                .map(|it| crate::application::folder_modes(it, replication.commit_mode)),
             has_waited: Cell::new(false),
             awaits_approval: replication.waits && replication.health.is_some(),
             refusal: RefCell::default(),
@@ -252,7 +251,7 @@ impl Engine {
             &self.context,
             claimed,
             self.commit_on,
-            self.fsync_folders.clone(),
+            self.folder_modes.clone(),
         )?;
         let epoch = session.client.key_epoch().unwrap_or(KeyEpoch::V0);
         tracing::info!(

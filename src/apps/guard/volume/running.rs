@@ -14,8 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 use synod_client::VolumeSummary;
-use synod_mount::CommitOn;
-use synod_mount::{FsyncFolders, Mount, Served};
+use synod_mount::{CommitOn, FolderModes, Mount, Served};
 use synod_volume::recovery::Claimed;
 use synod_volume::upkeep::{self, Audit, Scrub};
 use synod_volume::{Access, Bucket, Error, HOLD_S, Volume, VolumeId};
@@ -36,7 +35,7 @@ impl Mounted {
         context: &Arc<Context>,
         claimed: Claimed,
         commit_on: CommitOn,
-        fsync_folders: Option<FsyncFolders>,
+        folder_modes: Option<FolderModes>,
     ) -> Result<Self, Failure> {
         let (writer, volume) = (claimed.0, claimed.1.into_inner());
         if let Some(packs) = context.packs.as_ref().filter(|_| volume.bucket_bytes() > 0) {
@@ -47,9 +46,9 @@ impl Mounted {
             bucket = Arc::new(packs.for_mount());
         }
         let served = Served::new(volume, bucket, commit_on, |line| tracing::info!("{line}"));
-        served.set_fsync_folders(fsync_folders);
+        served.set_folder_modes(folder_modes);
         if let Some(gate) = &context.session.gate {
-            served.set_output_gate(gate.barrier.clone());
+            gate.barrier.attach(&served);
         }
         let mounted = Self {
             _mount: Mount::new(&context.dir, Arc::clone(&served))?,

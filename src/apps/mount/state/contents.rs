@@ -1,6 +1,6 @@
 //! The calls on open files, and when each of them is committed.
 
-use super::{Outcome, SPARE_BYTES, State, Submitted, Truncation};
+use super::{Outcome, SPARE_BYTES, State, Submitted, Truncation, Waiter};
 use crate::caller::Process;
 use crate::commit_on::CommitOn;
 use crate::convert::now;
@@ -130,16 +130,27 @@ impl State {
         Handle((self.opened << 32) | u64::from(flags.cast_unsigned()))
     }
 
-    /// Write mode bypasses the page cache, which would show a write before its commit, and split unaligned writes.
+    /// Except in fsync mode, writes bypass the page cache. It would show a write before the mount has seen it, and split
+    /// unaligned writes. Behind a private gate, a file that is open only for reading uses the cache.
     fn caching(&self, ino: Ino, handle: Handle) -> FopenFlags {
-        let may_write = handle
-            .flags()
-            .intersects(OFlags::WRONLY | OFlags::RDWR | OFlags::TRUNC);
-        let is_strict = self.mode(ino) == CommitOn::Write;
-        let is_index = || handle.may_be_sqlite() && self.is_sqlite_index(ino);
+        let has = |flags| handle.flags().intersects(flags);
+        let mode = self.mode(ino);
+        let is_cached = match mode {
+            CommitOn::Fsync => true,
+            _ if handle.may_be_sqlite() => self.is_sqlite_index(ino),
+            CommitOn::Output => {
+                !self.has_outsiders() && !has(OFlags::WRONLY | OFlags::RDWR | OFlags::TRUNC)
+            }
+            CommitOn::Write => false,
+        };
+        // Only a mapping, SQLite and a truncation leave something for the close to commit.
+        let needs_flush = has(OFlags::RDWR) || self.truncator(ino, handle).is_some();
         let mut flags = FopenFlags::FOPEN_KEEP_CACHE;
-        flags.set(FopenFlags::FOPEN_DIRECT_IO, is_strict && !is_index());
-        flags.set(FopenFlags::FOPEN_NOFLUSH, !(is_strict && may_write));
+        flags.set(FopenFlags::FOPEN_DIRECT_IO, !is_cached);
+        flags.set(
+            FopenFlags::FOPEN_NOFLUSH,
+            mode == CommitOn::Fsync || !needs_flush,
+        );
         flags
     }
 
@@ -192,7 +203,7 @@ impl State {
             self.nodes.entry(ino).and_modify(|it| it.is_cached = true);
             // The kernel follows a synchronous write through the page cache with an fsync.
             if is_synced && write.flags.contains(OFlags::DIRECT) {
-                self.commit_all();
+                self.commit_all(Waiter::Sync);
             }
             return Ok(None);
         }
@@ -204,6 +215,7 @@ impl State {
         }
         if is_synced {
             self.await_commit(submitted);
+            self.commit_all(Waiter::Sync);
         } else if !self.is_unfinished_sqlite(write) {
             self.await_if_named(ino, submitted);
         }
@@ -289,8 +301,10 @@ impl State {
 
     pub(crate) fn sync(&mut self, ino: Ino) -> Outcome<()> {
         self.change(&[ino], |_| Ok(()))?;
-        if self.mode(ino) == CommitOn::Fsync || self.uncommitted.contains_key(&ino) {
-            self.commit_all();
+        match self.mode(ino) {
+            CommitOn::Fsync | CommitOn::Output => self.commit_all(Waiter::Sync),
+            CommitOn::Write if self.uncommitted.contains_key(&ino) => self.commit_all(Waiter::Call),
+            CommitOn::Write => {}
         }
         Ok(())
     }
@@ -305,7 +319,10 @@ impl State {
     pub(crate) fn flush(&mut self, ino: Ino, handle: Handle) -> Outcome<()> {
         self.release(ino, handle)?;
         if self.uncommitted.contains_key(&ino) && self.inode(ino)?.links > 0 {
-            self.commit_all();
+            self.commit_all(match self.mode(ino) {
+                CommitOn::Write => Waiter::Call,
+                CommitOn::Fsync | CommitOn::Output => Waiter::Output,
+            });
         }
         Ok(())
     }

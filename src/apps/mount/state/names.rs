@@ -1,6 +1,6 @@
 //! The calls that find, add and move names.
 
-use super::{Listing, Node, Outcome, State};
+use super::{Listing, Node, Outcome, State, Waiter};
 use crate::sqlite;
 use bytes::Bytes;
 use fuser::{FileAttr, INodeNo};
@@ -22,6 +22,7 @@ impl State {
     /// Counts a reply that gives the kernel this inode.
     pub(super) fn remember(&mut self, ino: Ino, parent: Ino, name: &Bytes) -> Outcome<FileAttr> {
         let node = self.nodes.entry(ino).or_insert(Node {
+            is_name_cached: false,
             lookups: 0,
             parent,
             name: Bytes::new(),
@@ -29,7 +30,12 @@ impl State {
         });
         node.lookups += 1;
         (node.parent, node.name) = (parent, name.clone());
-        self.stat(ino)
+        let found = self.stat(ino);
+        let is_cached = self.may_cache_reply();
+        self.nodes
+            .entry(ino)
+            .and_modify(|it| it.is_name_cached |= is_cached);
+        found
     }
 
     pub(crate) fn forget(&mut self, ino: Ino, lookups: u64) -> Outcome<()> {
@@ -85,9 +91,14 @@ impl State {
         self.change(&moved, |it| {
             it.rename((from.0, &from.1), (to.0, &to.1), how)
         })?;
+        let has_outsiders = self.has_outsiders();
         for (ino, place) in moved.iter().zip([to, from]) {
             if let Some(node) = self.nodes.get_mut(ino) {
                 (node.parent, node.name) = place.clone();
+                // The kernel moves a cached name without asking again.
+                if has_outsiders && node.is_name_cached {
+                    self.need.waiter = Waiter::Call;
+                }
             }
         }
         Ok(())

@@ -275,7 +275,7 @@ impl Lab {
             upkeep::checkpoint(it, &ports).unwrap()
         });
         lab.repeat(Volume::wants_commit, move |it| {
-            it.gather(Duration::from_millis(500));
+            it.gather(Duration::from_millis(500), Duration::from_millis(500));
             writer.commit(it).unwrap();
         });
         Some(lab)

@@ -145,7 +145,7 @@ pub(super) fn check_with_engine(application: &Application, place: &str) -> Resul
             "Docker does not have the private engine, so its Compose has not checked the file. Run `docker pull {engine}`"
         )));
     }
-    let mut file = engine_file(application, &BTreeSet::new());
+    let mut file = engine_file(application, &BTreeSet::new(), std::net::Ipv4Addr::LOCALHOST);
     // The variables get a dummy value, which is no duration.
     for (_, service) in file.entry("services").entries_mut() {
         for (key, value) in service.get("healthcheck").entries().to_vec() {

@@ -6,7 +6,7 @@ use super::image::{self, Inspect};
 use super::ingress::{self, Domains};
 use super::local::{self, Local};
 use super::notes::Notes;
-use super::{changes, defaults, environment, platform, redis, services, volumes};
+use super::{changes, commits, defaults, environment, platform, redis, services, volumes};
 use crate::Published;
 use anyhow::{Context, Result, bail, ensure};
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,7 +19,7 @@ use synod_compose::files::{self, Content, Files};
 use synod_compose::presets::REDIS;
 use synod_compose::settings::{KEY, Settings, Storage};
 use synod_compose::syntax::{Mount, Source};
-use synod_compose::{Application, OwnerAccess, Risk, Yaml, paths, ports};
+use synod_compose::{Application, CommitMode, OwnerAccess, Risk, Yaml, paths, ports};
 
 /// The release that Docker maintains. `docs/cluster/hardware.md` lists what it needs from the guest's kernel.
 const ENGINE: &str = "docker:29-dind";
@@ -222,7 +222,16 @@ fn wrap(
             refuse_emptied(earlier, plan.previous, &file, &settings),
         );
     }
-    secure_databases(&mut file, settings, plan)?;
+    let (setting, before) = (
+        settings.commit_on.take(),
+        earlier.as_ref().map(|it| &it.client),
+    );
+    file.set(KEY, settings.to_yaml());
+    let draft = Application::parse(&file.to_string())?;
+    let mode = commits::choose(setting, &flags, before, &draft)?;
+    notes.warnings.extend(commits::change(before, mode));
+    flags.insert(commits::OPTION.to_owned(), Some(mode.name().to_owned()));
+    secure_databases(&mut file, settings, mode, plan)?;
     let text = format!("\n{file}");
     let application = Application::parse(&text)?;
     if let Some(before) = same_data.and_then(|it| it.application.as_ref()) {
@@ -238,7 +247,7 @@ fn wrap(
         );
     }
     if let Some(mut earlier) = earlier.map(|it| it.client.flags) {
-        earlier.retain(|name, _| name != "compose" && name != "dir");
+        earlier.retain(|name, _| ![commits::OPTION, "compose", "dir"].contains(&name.as_str()));
         notes.warnings.extend(flags::changes(&earlier, &flags));
     }
     if plan.addresses == Addresses::OnlyInVariables {
@@ -254,7 +263,12 @@ fn wrap(
 
 /// Applies the databases' safe defaults, and writes `settings` to the file. They are then measured, and do not depend on
 /// guard's release.
-fn secure_databases(file: &mut Yaml, mut settings: Settings, plan: &Plan<'_>) -> Result<()> {
+fn secure_databases(
+    file: &mut Yaml,
+    mut settings: Settings,
+    mode: CommitMode,
+    plan: &Plan<'_>,
+) -> Result<()> {
     let plain = ports::without_tls(file, &settings)
         .into_iter()
         .map(|it| it.1);
@@ -281,7 +295,8 @@ fn secure_databases(file: &mut Yaml, mut settings: Settings, plan: &Plan<'_>) ->
     }
     let application = durable(file, &settings.caches)?;
     for name in application.volumes_with(Storage::Write) {
-        if application.databases.iter().any(|it| it.volume == name) {
+        // With `fsync`, output already waits for every change of such a volume.
+        if mode != CommitMode::Fsync && application.databases.iter().any(|it| it.volume == name) {
             settings.volumes.insert(name.to_owned(), Storage::Write);
         }
     }

@@ -121,9 +121,11 @@ fn directory(name: &str, client: &Client, review: &mut Review) {
     }
     match client.value("commit-on") {
         None | Some("write") => {}
+        Some("fsync") if client.has("compose") => {}
         Some("reply") => review.warn(
             name,
-            "with --commit-on reply, the host sees the program's use of processor and disk before its writes commit",
+            "with --commit-on reply, the host can watch the program's use of processor and disk, and then undo even its \
+             synced writes. It could so undo the count of a wrong guess",
         ),
         Some(_) => review.warn(
             name,

@@ -10,7 +10,7 @@ use synod_attest::variables::HASHES_OPTION;
 use synod_compose::settings::Storage;
 use synod_compose::syntax::{self, Mount, Source};
 use synod_compose::variables::GATEWAY_DOMAIN;
-use synod_compose::{Application, Database, Risk, Yaml, files, paths};
+use synod_compose::{Application, CommitMode, Database, Risk, Waits, Yaml, files, paths};
 
 /// Returns whether a service could read the guest's own copy of the variables.
 pub(super) fn check(file: &Yaml, client: &Client, review: &mut Review) -> bool {
@@ -58,6 +58,11 @@ pub(super) fn check(file: &Yaml, client: &Client, review: &mut Review) -> bool {
         let why = "a new database does not fit in the default quota. Pass --bucket, or have the quota raised to 256 MiB";
         review.warn(&database.service, why);
     }
+    summarise_services(&application, review);
+    // `compare` has reported an unknown mode.
+    if let Ok(mode) = CommitMode::of_option(client.value("commit-on")) {
+        summarise_commits(&application, mode, review);
+    }
     summarise(&application, review);
     summarise_files(&application, review);
     review.files = application.settings.files;
@@ -88,15 +93,11 @@ fn compare(
         );
         review.say(label, image);
     }
-    if client.holds_output() {
-        application.require_held_output()?;
-    }
-    for option in ["commit-on", "import"] {
-        ensure!(
-            !client.has(option) || option == "commit-on" && client.holds_output(),
-            "--{option} is for a single program. Remove it, and see `volumes` and `adopt` in x-synod"
-        );
-    }
+    application.require_mode(CommitMode::of_option(client.value("commit-on"))?)?;
+    ensure!(
+        !client.has("import"),
+        "--import is for a single program. Remove it, and see `import` and `adopt` in x-synod"
+    );
     let flags = with_addresses(
         file.get("services").get(outer::SERVICE),
         client.flags.clone(),
@@ -201,34 +202,57 @@ fn summarise_owner(application: &Application, review: &mut Review) {
     }
 }
 
-fn summarise(application: &Application, review: &mut Review) {
-    summarise_services(application, review);
+fn summarise_commits(application: &Application, mode: CommitMode, review: &mut Review) {
+    const STRICT: &str = "`commit-on: write` in x-synod";
+    let meaning = match (mode, application.way_around_gate()) {
+        (CommitMode::Write, Some(place)) => {
+            format!(
+                "every change waits for the cluster, because guard cannot hold what a service writes to {place}"
+            )
+        }
+        (CommitMode::Write, None) => {
+            "every change waits for the cluster. `commit-on: fsync` in x-synod is faster".to_owned()
+        }
+        (CommitMode::Fsync, _) => format!(
+            "fsync and output wait for the cluster. A signer or a limit on guesses that does not call fsync needs {STRICT}"
+        ),
+        (CommitMode::Reply, _) => {
+            format!(
+                "only output waits for the cluster. A signer or a limit on guesses needs {STRICT}"
+            )
+        }
+    };
+    review.say("commits", format!("on {}: {meaning}", mode.name()));
     for volume in &application.volumes {
         let name = &volume.name;
         let database = application.databases.iter().find(|it| it.volume == *name);
         let preset = database.map_or(String::new(), |it| {
             format!(", with the preset {} for {}", it.preset.name, it.service)
         });
-        match volume.storage {
-            Storage::Local => {
-                review.say("volume", format!("{name}: NOT PROTECTED"));
-                review.warn(
-                    name,
-                    "it is local, so the host can roll it back, and a standby has its own",
-                );
-            }
-            mode => review.say(
-                "volume",
-                format!("{name}: commits on {}{preset}", mode.name()),
+        let waits = application.waits_for(volume, mode);
+        let text = match waits {
+            None => "NOT PROTECTED",
+            Some(Waits::Call) => "each change waits",
+            Some(Waits::Output) => "output waits for each change",
+            Some(Waits::Nothing) => "only syncs count",
+        };
+        review.say("volume", format!("{name}: {text}{preset}"));
+        let is_listed = application.settings.volumes.get(name) == Some(&Storage::Fsync);
+        match waits {
+            None => review.warn(
+                name,
+                "it is local, so the host can roll it back, and a standby has its own",
             ),
-        }
-        if application.settings.volumes.get(name) == Some(&Storage::Fsync) {
-            review.warn(
+            Some(Waits::Nothing) if is_listed => review.warn(
                 name,
                 "with fsync, the host can undo every write that a service has not synced",
-            );
+            ),
+            Some(Waits::Call | Waits::Output | Waits::Nothing) => {}
         }
     }
+}
+
+fn summarise(application: &Application, review: &mut Review) {
     for it in application
         .guest_paths
         .iter()

@@ -149,7 +149,8 @@ fn private_files_reach_guard_and_only_their_hashes_are_measured() {
             "password=hidden-literal"
         ]
     );
-    let engine = synod_compose::engine_file(&inner(&made), &Default::default());
+    let engine =
+        synod_compose::engine_file(&inner(&made), &Default::default(), [127, 0, 0, 1].into());
     let mounts = engine.get("services").get("app").get("volumes").items();
     assert_eq!(
         mounts[0].get("source").text(),

@@ -256,7 +256,7 @@ fn the_audit_notices_an_edit_of_either_file() {
         ("privileged: true", "privileged: true\\n    pid: host"),
         ("synod-cache:/synod/data", "/tmp:/synod/data"),
         ("--dir=/synod/data", "--dir=/synod"),
-        ("- --replicate", "- --replicate\\n      - --commit-on=fsync"),
+        ("- --replicate", "- --replicate\\n      - --import=/old"),
         ("8000:8000", "8000:20000"),
         ("198.19.64.0/18", "172.18.0.0/16"),
         ("POSTGRES_PASSWORD: null", "DOCKER_HOST: null"),
@@ -381,12 +381,35 @@ fn guard_ends_tls_only_on_published_ports_without_a_plain_twin() {
     }
 }
 
+fn mode(earlier: &Yaml, settings: &str, words: &[&str]) -> Result<String, String> {
+    let made = make_after(earlier, &(shop() + settings), words).map_err(|it| format!("{it:#}"))?;
+    Ok(guard(&made).value("commit-on").unwrap().to_owned())
+}
+
 #[test]
-fn held_output_is_refused_beside_a_local_volume() {
-    let make = |text: &str| make_after(&Yaml::Null, text, &["--commit-on=reply"]);
-    assert!(guard(&make(&shop()).unwrap()).holds_output());
-    let refused = make(&(shop() + "  volumes: {uploads: local}\n"))
-        .err()
-        .unwrap();
-    assert!(format!("{refused:#}").contains("the local volume uploads"));
+fn a_new_application_commits_on_fsync_unless_a_service_can_bypass_the_gate() {
+    let (local, reply) = ("  volumes: {uploads: local}\n", "  commit-on: Reply\n");
+    let mode = |settings: &str, words| mode(&Yaml::Null, settings, words);
+    assert_eq!(mode("", &[]).unwrap(), "fsync");
+    assert_eq!(mode(reply, &[]).unwrap(), "reply");
+    assert_eq!(mode("", &["--commit-on=reply"]).unwrap(), "reply");
+    assert_eq!(mode(local, &[]).unwrap(), "write");
+    let refused = mode(&format!("{local}{reply}"), &[]).unwrap_err();
+    assert!(refused.contains("the local volume uploads"), "{refused}");
+    assert!(mode(reply, &["--commit-on=write"]).is_err());
+}
+
+#[test]
+fn a_deployed_application_keeps_its_mode_until_its_file_names_another() {
+    let strict = make(&(shop() + "  commit-on: write\n")).unwrap().yaml;
+    // Release 0.5.0 named no mode.
+    let unnamed = strict.replace("      - --commit-on=write\n", "");
+    assert_ne!(strict, unnamed);
+    for earlier in [strict, unnamed].map(|it| Yaml::parse(&it).unwrap()) {
+        assert_eq!(mode(&earlier, "", &[]).unwrap(), "write");
+        assert_eq!(
+            mode(&earlier, "  commit-on: fsync\n", &[]).unwrap(),
+            "fsync"
+        );
+    }
 }
