@@ -10,3 +10,12 @@ pub enum CommitOn {
     /// Every operation that has returned. A truncation at open waits for the next write, close or sync.
     Write,
 }
+
+/// What an output gate changes about that.
+#[derive(Clone, Copy, Default)]
+pub struct GateRules {
+    /// A sync waits for its commit, although the gate could hold the output instead.
+    pub syncs_wait: bool,
+    /// Only processes behind the gate use the mount, so the kernel may cache what is not committed yet.
+    pub is_private: bool,
+}

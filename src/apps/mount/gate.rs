@@ -1,5 +1,6 @@
 //! What the mount needs of an output gate, and when a call may return before its commit.
 
+use crate::commit_on::GateRules;
 use crate::state::{Need, Waiter};
 use synod_volume::{Op, Volume};
 
@@ -21,14 +22,6 @@ pub trait OutputGate: Send + Sync {
     fn release_up_to(&self, op: Op);
     /// The volume has stopped, so no more output may leave.
     fn close(&self);
-}
-
-#[derive(Clone, Copy, Default)]
-pub struct GateRules {
-    /// A sync waits for its commit, although the gate could hold the output instead.
-    pub syncs_wait: bool,
-    /// Only processes behind the gate use the mount, so the kernel may cache what is not committed yet.
-    pub is_private: bool,
 }
 
 /// Hands the wait for a commit over to the gate if it can take it. Returns whether the call may return now.

@@ -25,10 +25,10 @@ mod tests;
 mod workers;
 mod writes;
 
-pub use commit_on::CommitOn;
+pub use commit_on::{CommitOn, GateRules};
 pub use export::export;
 pub use fetches::WaitingReads;
-pub use gate::{GateRules, OutputGate};
+pub use gate::OutputGate;
 pub use import::{Target, add_name, add_root, create_root, import};
 pub use mount::{detach_stale, is_mounted, probe};
 pub use mounted::Mount;

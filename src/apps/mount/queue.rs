@@ -43,6 +43,8 @@ struct Queue {
     held: Vec<Op>,
     /// How many writers and streams waited when the last commit ended.
     expected: usize,
+    /// Whether a call was among them. The next one would otherwise just miss the commit that output has started.
+    expects_call: bool,
     /// Whether the volume wanted a commit and a checkpoint when it was last unlocked.
     wanted: [bool; 2],
     gate: Option<Arc<dyn OutputGate>>,
@@ -80,6 +82,7 @@ impl Queue {
         let (committed, mut ready) = (self.state.volume.committed(), Vec::new());
         if std::mem::replace(&mut self.released, committed) != committed {
             self.expected = self.writers();
+            self.expects_call = self.expected > self.held.len();
             self.held.retain(|op| *op > committed);
             self.state.forget_committed();
             if let Some(gate) = &self.gate {
@@ -103,6 +106,12 @@ impl Queue {
     fn writers(&self) -> usize {
         let calls = self.waiting.iter().filter(|(need, _)| need.is_writer);
         calls.count() + self.held.len()
+    }
+
+    /// Whether some of those that the last commit has released are not waiting again.
+    fn lacks_writers(&self) -> bool {
+        let writers = self.writers();
+        writers < self.expected || self.expects_call && writers == self.held.len()
     }
 
     /// Whether the volume has begun to want a commit or a checkpoint.
@@ -133,6 +142,7 @@ impl Served {
             fetching: Fetches::default(),
             held: Vec::new(),
             expected: 0,
+            expects_call: false,
             wanted: [false; 2],
             gate: None,
         };
@@ -170,7 +180,7 @@ impl Served {
 
     /// Unlocks the queue, after a call or a stream has begun to wait.
     fn wake_committer(&self, mut queue: MutexGuard<'_, Queue>) {
-        let is_complete = queue.expected > 0 && queue.writers() == queue.expected;
+        let is_complete = queue.expected > 0 && !queue.lacks_writers();
         let has_new_work = queue.has_new_work();
         drop(queue);
         if has_new_work {
@@ -193,17 +203,18 @@ impl Served {
     }
 
     /// Gives the writers that the last commit released up to `limit` to join the next one. Without this pause they would
-    /// just miss it, and get only every second commit. It ends early once none has joined for `gap`.
+    /// just miss it, and get only every second commit. It ends early once nothing has happened for `gap`.
     pub fn gather(&self, gap: Duration, limit: Duration) {
         let (mut queue, deadline) = (self.lock(), Instant::now() + limit);
-        let is_early = |it: &mut Queue| !it.state.is_stopped && it.writers() < it.expected;
+        let is_early = |it: &mut Queue| !it.state.is_stopped && it.lacks_writers();
+        let progress = |it: &Queue| (it.writers(), it.state.volume.last());
         loop {
-            let before = queue.writers();
+            let before = progress(&queue);
             let pause = gap.min(deadline.saturating_duration_since(Instant::now()));
             let waited = self.gathered.wait_timeout_while(queue, pause, is_early);
             queue = waited.expect(POISONED).0;
-            if !is_early(&mut queue) || queue.writers() == before || pause.is_zero() {
-                queue.expected = 0;
+            if !is_early(&mut queue) || progress(&queue) == before || pause.is_zero() {
+                (queue.expected, queue.expects_call) = (0, false);
                 return;
             }
         }

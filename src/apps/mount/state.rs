@@ -9,8 +9,7 @@ pub use modes::FolderModes;
 
 use super::caller::Process;
 use super::convert::{self, now};
-use crate::commit_on::CommitOn;
-use crate::gate::GateRules;
+use crate::commit_on::{CommitOn, GateRules};
 use crate::postgres::Reserves;
 use bytes::Bytes;
 use fuser::{Errno, FileAttr, INodeNo, Notifier};
