@@ -168,18 +168,54 @@ impl Nodes {
         }))
     }
 
-    /// The two steps by which a write survives a compromised node together with a cold start.
-    fn prepare(&self, write: &Write<'_>) -> Result<(), Error> {
+    /// The two steps by which a write survives a compromised node together with a cold start. If it returns a reading,
+    /// the write's history is over and was not anchored, so the write must not be sent.
+    fn prepare(&self, write: &Write<'_>) -> Result<Option<Reading>, Error> {
         // A node can replay the write on a fork with the same number of cold starts, unless an anchor rules that out.
         let known = write.last.map_or(History::default(), |it| it.written);
         if known != write.history {
-            self.anchor(self.read()?.index, write.history)?;
+            let now = self.read()?;
+            let other = match now.history == write.history {
+                true => self.await_anchor(now.index, write.history)?,
+                false => Some(now),
+            };
+            if other.is_some() {
+                return Ok(other);
+            }
         }
         let written = *lock(&self.written);
         if written.is_none() || written != write.last.map(|it| it.digest) {
             self.retry(async || self.volume.refresh_voters().await)?;
         }
-        Ok(())
+        Ok(None)
+    }
+
+    /// Waits until this index of the `known` history is anchored. It returns a reading if that shows another history.
+    fn await_anchor(&self, index: u64, known: History) -> Result<Option<Reading>, Error> {
+        let mut reported = Instant::now();
+        while let Some(anchor) = self.retry(async || self.volume.anchors(Some(index)).await)? {
+            let is_known = history(anchor.history) == known;
+            if is_known && anchor.size >= index {
+                break;
+            }
+            // Only a signed answer may end the wait early. A node that lags has another history too.
+            if !is_known
+                && let now = self.read()?
+                && now.history != known
+            {
+                return Ok(Some(now));
+            }
+            std::thread::sleep(ANCHOR_PAUSE);
+            if reported.elapsed() > ANCHOR_REPORT_INTERVAL {
+                tracing::info!(
+                    "waiting until the takeover or the cold start is anchored. Check the chain and the leader's gas"
+                );
+                reported = Instant::now();
+            }
+        }
+        // A majority of five can replace the anchor, unless four of them sign the next write.
+        self.retry(async || self.volume.refresh_voters().await)?;
+        Ok(None)
     }
 
     async fn ask_for_backups(&self) -> Result<Backups, synod_client::Error> {
@@ -250,8 +286,14 @@ impl Cluster for Nodes {
     }
 
     fn write(&self, write: &Write) -> Result<Answer, Error> {
-        if self.volume.needs_witnesses() {
-            self.prepare(write)?;
+        if self.volume.needs_witnesses()
+            && let Some(reading) = self.prepare(write)?
+        {
+            return Ok(Answer {
+                reading,
+                is_full: false,
+                room: Room::default(),
+            });
         }
         let request = VolumeWrite {
             last: write.last.map(|it| (it.value, Hash(it.digest))),
@@ -330,23 +372,7 @@ impl Cluster for Nodes {
     }
 
     fn anchor(&self, index: u64, known: History) -> Result<(), Error> {
-        let mut reported = Instant::now();
-        while let Some(anchor) = self.retry(async || self.volume.anchors(Some(index)).await)? {
-            // Only a signed answer may end the wait early. A node that lags has another history too.
-            match history(anchor.history) == known {
-                true if anchor.size >= index => break,
-                false if self.read()?.history != known => break,
-                _ => std::thread::sleep(ANCHOR_PAUSE),
-            }
-            if reported.elapsed() > ANCHOR_REPORT_INTERVAL {
-                tracing::info!(
-                    "waiting until the takeover or the cold start is anchored. Check the chain and the leader's gas"
-                );
-                reported = Instant::now();
-            }
-        }
-        // A majority of five can replace the anchor, unless four of them sign the next write.
-        self.retry(async || self.volume.refresh_voters().await)
+        self.await_anchor(index, known).map(drop)
     }
 
     fn has_anchors(&self) -> Result<bool, Error> {
