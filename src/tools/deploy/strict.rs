@@ -84,9 +84,19 @@ fn may_protect(cluster: &Cluster<'_>) -> bool {
 /// Records whether the policies get the protection. Call it once all nodes serve.
 pub(super) async fn record(cluster: &mut Cluster<'_>) -> Result<()> {
     let mut survives = may_protect(cluster);
-    if survives && !cluster.journal.survives_compromised_node {
-        let leader = nodes::leader(cluster.folder, &cluster.journal).await?;
-        let supported = leader.upgrade_status().await?.supported_level;
+    if !survives {
+        cluster.journal.survives_compromised_node = false;
+        return Ok(());
+    }
+    let leader = nodes::leader(cluster.folder, &cluster.journal).await?;
+    let supported = leader.upgrade_status().await?.supported_level;
+    if cluster.journal.survives_compromised_node {
+        ensure!(
+            supported.is_none_or(|it| it >= LEVEL_MIN),
+            "the applications no longer survive a compromised node, because the nodes' release is too old. Upgrade \
+             `image`, or set strict-signing = false in [options]"
+        );
+    } else {
         ensure!(supported.is_some(), "a voter has not reported its release");
         survives = supported >= Some(LEVEL_MIN);
         if !survives {
@@ -128,6 +138,11 @@ pub(super) fn task(cluster: &Cluster<'_>) -> Option<String> {
 pub(super) fn describe(cluster: &Cluster<'_>) -> String {
     let (spec, voters) = (cluster.spec, cluster.spec.nodes.len());
     let state = match (may_protect(cluster), is_even(spec)) {
+        (true, _) if !following::is_wanted(cluster) => {
+            "applications TRUST EVERY NODE, because their policy is pinned. With clients = \"follow\", they survive one \
+            that is compromised."
+                .to_owned()
+        }
         (true, true) => "applications survive one compromised node, unless they run on its processor.".to_owned(),
         (true, false) => format!(
             "applications survive one compromised node, but stop unless {} voters run. Return to four or six, or set \

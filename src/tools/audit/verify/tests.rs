@@ -74,9 +74,11 @@ fn examples_in_the_documented_policy_are_valid() {
         .partition(|line| line.starts_with("signer_quorum"));
     let client = synod_attest::ClientPolicy::from_toml(&client.concat());
     assert_eq!(client.unwrap().signer_quorum, Some(3));
-    let is_for_guard = |line: &&str| line.starts_with("follow_from_block");
+    let is_for_guard = |line: &&str| {
+        line.starts_with("follow_from_block") || line.starts_with("survive_compromised_node")
+    };
     let (following, examples): (Vec<_>, Vec<_>) = examples.into_iter().partition(is_for_guard);
-    let following = format!("contract_delay_s = 1\n{}", following.concat());
+    let following = format!("contract_delay_s = 1\n{}", following.join("\n"));
     let following = synod_attest::policy::follow::read_policy(&following);
     assert_eq!(following.unwrap().2, Some(0));
     let NodePolicy {

@@ -7,7 +7,7 @@ use super::state::Application;
 use super::urls;
 use crate::absent::{self, Presence};
 use crate::address::AppAddress;
-use crate::file::App;
+use crate::file::{App, Node};
 use crate::journal::Cvm;
 use crate::summary::Cost;
 use anyhow::Result;
@@ -119,6 +119,12 @@ fn trust(application: &Application<'_>) -> Vec<String> {
     }];
     if spec.provider == crate::file::Kind::Phala {
         lines.push("Phala's API chooses the key for which its CLI encrypts the variables, so Phala could read them.".to_owned());
+    }
+    let is_shared = |node: &Node| app.hosts.values().any(|it| it.host == node.host);
+    for (id, _) in site.spec.nodes.iter().filter(|it| is_shared(it.1)) {
+        lines.push(format!(
+            "It shares the host of node {id}, so whoever breaks that processor can read, forge and roll back its data."
+        ));
     }
     if spec.cluster.is_some() {
         lines.push(format!(
