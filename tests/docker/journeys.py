@@ -111,12 +111,14 @@ def conditions(folder: Path) -> None:
         for service in ("web", "bridged"):
             assert it.docker(copy, "exec", f"dstack-{service}-1", "python", "-c", lookup) == it.address(copy)
 
-        # The engine's proxy still accepts, but cannot connect.
-        run("docker", "exec", it.container(copy), "iptables", "-I", "OUTPUT", "-ptcp", "--dport=8000", "-jREJECT")
+        # The service listens, but the engine's network does not lead to it.
+        iptables = ["docker", "exec", it.container(copy), "sh", "-c"]
+        iptables += ['nsenter -n -t "$(cat /run/synod/engine.pid)" iptables "$@"', "sh"]
+        run(*iptables, "-I", "OUTPUT", "-ptcp", "--dport=8000", "-jREJECT")
         it.docker(copy, "restart", "dstack-web-1")
         eventually("the port is not reached", lambda: "does not reach" in str(it.status()))
         assert it.status()[copy]["state"] == "unhealthy"
-        run("docker", "exec", it.container(copy), "iptables", "-D", "OUTPUT", "1")
+        run(*iptables, "-D", "OUTPUT", "1")
         it.copy_that_is("serving")
 
         run("docker", "restart", it.container(copy))
