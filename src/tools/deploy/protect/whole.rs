@@ -113,6 +113,12 @@ pub(super) fn protect(mut file: Yaml, plan: &Plan<'_>, notes: &mut Notes) -> Res
     let imports = local::name_imports(&mut settings.import, plan.folder);
     local.imports.clone_from(&imports);
     let files = collect(&mut file, local, &values, &settings, plan, notes)?;
+    let has_no_volumes = file.get("volumes").entries().is_empty();
+    // A trial has no data to lose.
+    if plan.clients == Clients::Local && has_no_volumes && settings.risks.insert(Risk::NoVolumes) {
+        let warning = "no service has a volume, so `synod deploy` would refuse this file";
+        notes.warnings.push(warning.to_owned());
+    }
     settings.files = files.hashes()?;
     settings.has_fixed_variables |=
         plan.variables.is_some() && !synod_compose::variables::used(&file).is_empty();
