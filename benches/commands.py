@@ -2,6 +2,7 @@
 """Times the commands that people type, on a small and a large store, beside etcdctl where it has such a command."""
 
 import base64
+import contextlib
 import json
 import os
 import re
@@ -73,7 +74,9 @@ def receipts(cluster: Cluster, folder: Path) -> None:
     advice = subprocess.run([synod, "verify", node, "--json"], capture_output=True, check=False).stdout
     (policy := folder / "policy.toml").write_text(json.loads(advice)["advice"]["policy"])
     (members := folder / "members.json").write_text(run(synod, "contract", "members", "--json"))
-    row("`verify` of a node", milliseconds(lambda: run(synod, "verify", node, "--policy", policy, code=SIMULATED)))
+    # A node gives one client new evidence only once a second.
+    time.sleep(1)
+    row("`verify` of a node", milliseconds(lambda: run(synod, "verify", node, "--policy", policy, code=SIMULATED), 1))
     revision = re.findall(r"\d+", run(synod, "kv", "put", "order", "paid", "--node", node))[0]
     fetch = [synod, "receipt", "revision", revision, "--node", node, "--format=2", "--output", folder / "receipt.json"]
     row("`receipt revision`", milliseconds(lambda: run(*fetch), 1))
@@ -104,8 +107,15 @@ def store(count: int) -> None:
         receipts(ours, folder)
         ours.lose_disks()
         restore: list[object] = ["snapshot", "restore", other, f"--data-dir={folder}/restored"]
-        clusters.until("node 1", ours.status)
-        compare("`snapshot restore`", ["snapshot", "restore", backup, "--yes", own], restore, 1)
+
+        def has_restored() -> bool:
+            """A node refuses until it has found that all disks are lost."""
+            with contextlib.suppress(subprocess.CalledProcessError):
+                compare("`snapshot restore`", ["snapshot", "restore", backup, "--yes", own], restore, 1)
+                return True
+            return False
+
+        clusters.until("the restore", has_restored)
 
 
 def main() -> None:
