@@ -143,12 +143,22 @@ impl Winner {
             .for_each(|it| it.has_certificate = false);
     }
 
-    /// A recording says nothing about rollbacks. If recovering nodes may vote for its winner, it needs every voter.
+    /// A recording says nothing about rollbacks, so this decides which Raft votes its winner needs if it has also asked
+    /// as a cold start. Those of an up-to-date majority rule out a loss, as in any other election. Otherwise it needs
+    /// every voter.
     pub(crate) fn on_won(&mut self, cx: Context, term: Term) {
-        if !self.candidacy(term).has_certificate {
-            let votes = cx.forecast.possible_votes(|_| self.asked_cold(term));
-            self.on_certificate(term, &votes, cx.view.raft_voters());
+        if self.candidacy(term).has_certificate {
+            return;
         }
+        let (view, is_ready) = (cx.view, |it| cx.forecast.is_ready(it));
+        let is_cold = !view.raft_majority(is_ready);
+        let mut required = view.raft_voters();
+        required.retain(|it| is_cold || is_ready(*it));
+        let signs = |_| is_cold && self.asked_cold(term);
+        let votes = cx.forecast.possible_votes(signs);
+        self.on_certificate(term, &votes, required);
+        // A reorganisation can repeat the win after one of these voters has restarted.
+        self.candidacy(term).has_certificate = is_cold;
     }
 
     fn candidacy(&mut self, term: Term) -> &mut Candidacy {

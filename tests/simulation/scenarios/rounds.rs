@@ -1,6 +1,7 @@
 //! Fast elections: a failover needs no chain, the contract learns of it later, and a stale disk loses nothing.
 
-use super::passes;
+use super::recovery::restarts;
+use super::{longest_pause_ms, passes};
 use crate::client::Client;
 use crate::faults::power_cycle;
 use crate::scheduler::{now_ms, sleep_ms};
@@ -173,6 +174,31 @@ fn an_abandoned_cold_start_does_not_stall_a_later_recording() {
         takeover_ms(world, 2).await;
         until_recorded(world, 2).await;
         assert_eq!(world.chain.view().term.0, term.0 + 1);
+    });
+}
+
+/// Node 2 leads a round, and asks for a cold start's ballots while node 1 is paused. It is recorded in that term once
+/// node 1 is back. The restarted node 3 has signed no such ballot, and so gives no Raft vote.
+#[test]
+fn a_recording_after_a_failed_cold_start_needs_no_vote_of_a_recovering_node() {
+    let config = Config {
+        confirmations: 6,
+        ..Config::shipped()
+    };
+    passes(config, async |world| {
+        world.until_window_opens().await;
+        world.chain.without_gas.replace(world.tokens());
+        let disk = world.power_off(Token(3));
+        takeover_ms(world, 2).await;
+        world.start(Token(3), disk);
+        world.process(Token(1)).pause(9_000).await;
+        world.chain.without_gas.take();
+        world.write_through(Token(2)).await;
+        let pause_ms = longest_pause_ms(Token(2), 12_000).await;
+        assert!(pause_ms < 1_000, "{pause_ms} ms");
+        assert!(world.has_caught_up(Token(3)));
+        assert_eq!(restarts(world, Token(2)), (0, 0));
+        world.verify().await;
     });
 }
 
