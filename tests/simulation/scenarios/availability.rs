@@ -17,6 +17,8 @@ const RUN_MS: u64 = 120_000;
 const SAMPLE_MS: u64 = 100;
 /// A longer time without a commit is a pause.
 const PAUSE_MS: u64 = 500;
+/// One schedule's result has a standard deviation of about ten points, and any change to the code draws other faults.
+const SCHEDULES: u64 = 20;
 
 /// The peers from which each node is cut off.
 type Partitions = RefCell<BTreeMap<Token, Vec<Token>>>;
@@ -183,7 +185,7 @@ fn signing_percent(config: fn() -> Config) -> u64 {
 /// The share of the time with a majority in which the cluster commits, in percent.
 fn committing_percent(nodes: u64) -> u64 {
     let counts = Rc::new(Cell::new((0, 0)));
-    for seed in 0..8 {
+    for seed in 0..SCHEDULES {
         let (config, counts) = (
             Config {
                 nodes,
