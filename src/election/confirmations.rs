@@ -27,6 +27,8 @@ pub(crate) struct Confirmations {
     /// The chain has been reorganised since the last view.
     pub has_turned: bool,
     pub was_removed: bool,
+    /// The last term that the present branch of the chain has shown without a winner.
+    pub vacant_term: Option<Term>,
     pub facts: QuorumStatus,
     /// When this node last saw a new session of any member.
     pub session_seen_at: u64,

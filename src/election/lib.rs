@@ -130,6 +130,7 @@ impl Cluster {
                 let views = view.chain.iter_mut().chain(&mut view.deferred);
                 views.for_each(|it| it.block.number = 0);
                 view.confirmations.has_turned = true;
+                view.confirmations.vacant_term = None;
             }
             Event::Refused(token, boot) => view.peers.detector.refused(view.now, token, boot),
             Event::CallElection => match self.with_transfer(Transfer::call) {
@@ -272,6 +273,7 @@ impl Cluster {
             return;
         }
         self.view.check_election(&chain);
+        self.view.check_vacancy(&chain);
         let chain = self.defer_election(chain);
         let (view, election) = (&mut self.view, &mut self.election);
         let (old, won_before) = (view.chain.as_ref(), view.won());

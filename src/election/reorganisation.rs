@@ -5,7 +5,7 @@ use crate::confirmations::{Confirmations, QuorumStatus, election};
 use crate::view::View;
 use crate::{Cluster, RollbackTolerance};
 use std::collections::BTreeSet;
-use synod_wire::{ChainView, Token, message::Role};
+use synod_wire::{ChainView, Term, Token, message::Role};
 
 impl View {
     /// Notes whether a reorganisation has removed or moved the election in which this node acts. `new` includes any
@@ -18,6 +18,23 @@ impl View {
         {
             (self.confirmations.was_removed, self.confirmations.waited_at) = (true, self.now);
         }
+    }
+
+    /// Remembers a term without a winner. `new` includes any election that this node defers.
+    pub(crate) fn check_vacancy(&mut self, new: &ChainView) {
+        let vacant = &mut self.confirmations.vacant_term;
+        *vacant = match new.leader {
+            None => Some(new.term),
+            Some(_) => vacant.filter(|it| *it < new.term),
+        };
+    }
+
+    /// The leader of the log's last term, unless another node may have won a term between that and the present one.
+    fn previous_leader(&self) -> Option<Token> {
+        let (term, leader) = self.raft.log_term?;
+        let mut between = (term.0..self.highest_term().0).skip(1).map(Term);
+        let is_vacant = |it| Some(it) == self.confirmations.vacant_term;
+        between.all(is_vacant).then_some(leader)
     }
 
     /// The voter sets in which two majorities can share a single voter.
@@ -69,9 +86,7 @@ impl Cluster {
         let (view, is_resuming) = (&self.view, self.is_resuming());
         let is_needed = view.confirmations.are_missing() || is_resuming;
         let sets = Vec::from_iter(view.odd_voter_sets().filter(|_| is_needed).cloned());
-        let previous = (view.raft.log_term)
-            .filter(|(term, _)| !is_resuming && view.highest_term().0.saturating_sub(term.0) <= 1);
-        (!sets.is_empty()).then_some((sets, previous.map(|(_, leader)| leader)))
+        (!sets.is_empty()).then_some((sets, view.previous_leader().filter(|_| !is_resuming)))
     }
 
     /// Returns true once if the last view ends this node's Raft term. The previous leader may have won a later one while

@@ -1,6 +1,6 @@
 //! The chain returns after the registrations have expired.
 
-use super::passes;
+use super::{longest_pause_ms, passes};
 use crate::client::Client;
 use crate::scheduler::{now_ms, sleep_ms};
 use crate::world::{Config, World};
@@ -57,6 +57,27 @@ fn a_bare_majority_registers_again_without_a_cold_start() {
             world.verify().await;
         });
     }
+}
+
+fn shipped() -> Config {
+    Config {
+        confirmations: 12,
+        ..Config::shipped()
+    }
+}
+
+/// The leader's new registration leaves one term vacant. It is still the previous leader, and it votes.
+#[test]
+fn the_leader_and_one_follower_of_three_go_on_without_confirmations() {
+    passes(shipped(), async |world| {
+        let (nodes, term) = (world.by_role(), world.chain.view().term);
+        world.power_off(nodes[2]);
+        outlast_registrations(world).await;
+        let pause_ms = longest_pause_ms(nodes[1], 15_000).await;
+        assert!(pause_ms < 6_000, "{pause_ms} ms");
+        assert_eq!(world.chain.view().term.0, term.0 + 2);
+        world.verify().await;
+    });
 }
 
 #[test]

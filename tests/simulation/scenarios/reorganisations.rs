@@ -134,6 +134,38 @@ fn a_lost_disk_of_three_needs_its_owner_only_beside_a_dead_voter() {
     });
 }
 
+/// The owners vote node 3 out, and node 1 and one other node elect a successor. The chain then removes both the election
+/// and the vacancy before it, and node 1 restarts from an old disk beside node 3.
+async fn forget_an_election_after_a_vacancy(world: &World, old_leader_votes: bool) {
+    let (before, disk) = (world.chain.view(), world.copy_disk(Token(1)));
+    let absent = world.replica(Token(if old_leader_votes { 2 } else { 3 }));
+    let absent = absent.unwrap();
+    absent.set_blind(true);
+    world.network.isolate(&[absent.peer.token]);
+    world.chain.mine().await.vote_out(now_ms());
+    let is_elected = async || world.chain.view().leader.is_some();
+    world.until("a successor is elected", is_elected).await;
+    let write = timeout(Duration::from_secs(4), world.write_through(Token(1))).await;
+    assert_eq!(write.is_ok(), old_leader_votes);
+    world.power_off(Token(1));
+    world.network.heal();
+    world.network.isolate(&[Token(2)]);
+    world.chain.reorganise_to(before);
+    world.start(Token(1), disk);
+    absent.set_blind(false);
+    go_on_without(world, &[Token(2)], 15_000).await;
+}
+
+#[test]
+#[ignore = ".ci/full soak"]
+fn after_a_vacancy_only_the_vote_of_the_last_leader_ends_the_wait() {
+    for old_leader_votes in [false, true] {
+        passes(on_chain(3), async move |world| {
+            forget_an_election_after_a_vacancy(world, old_leader_votes).await;
+        });
+    }
+}
+
 /// Four vote for node 4, but node 2 gets none of its entries. The old leader then resumes with nodes 1 and 2.
 async fn resume_beside_a_voter_without_the_write(world: &World) {
     let (copy, leader) = (world.copy_disk(Token(1)), world.process(Token(5)));
