@@ -36,7 +36,7 @@ pub struct MemberVersion {
     pub leader: bool,
     /// True if it is reachable, is not recovering from a restart, and lacks at most 1,024 committed entries.
     pub caught_up: bool,
-    /// Whether it can restart now. Releases up to 0.3.0 do not say.
+    /// Whether it can restart now. A node of an older release may not say.
     #[serde(default)]
     pub restart: Option<super::Restart>,
 }

@@ -30,7 +30,7 @@ pub(super) fn command() -> Command {
 
 pub(super) async fn run(chain: &Chain, args: &ArgMatches) -> anyhow::Result<()> {
     let current = chain.upgrade_delay(chain.head().await?).await?.context(
-        "this contract was deployed by Synod 0.1.0 and cannot delay the KMS. Set contract_delay_s in the nodes' \
+        "this contract is too old to delay the KMS. Set contract_delay_s in the nodes' \
          policy to delay membership, or deploy a new contract",
     )?;
     let Some(&wanted) = args.get_one::<u64>("delay") else {

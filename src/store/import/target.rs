@@ -81,8 +81,9 @@ impl Target {
     /// Who the caller is, and which users have no password.
     pub(crate) async fn users(&self) -> Result<ImportResponse> {
         let response = self.call(Action::Users, ImportRequest::default()).await;
-        response
-            .context("cannot check Synod's users. A node of release 0.3.0 must be updated first")
+        response.context(
+            "cannot check Synod's users. If the node runs an older release, update it first",
+        )
     }
 
     async fn post<T: DeserializeOwned>(&self, path: &str, request: &impl Serialize) -> Result<T> {

@@ -41,7 +41,7 @@ async fn refuse_old_image(cluster: &Cluster<'_>, leader: &Client) -> Result<()> 
         let status: Value = leader.get("/status").await?;
         ensure!(
             status.get("checks_variables").is_some(),
-            "the nodes' image cannot authenticate variables. Set an `image` newer than 0.4.0, or set \
+            "the nodes' image cannot authenticate variables. Set `image` to that of this release, or set \
              authenticate-variables = false. In a rehearsal, run `synod deploy --stop` first"
         );
     }
@@ -115,11 +115,11 @@ fn conclusion(cluster: &Cluster<'_>) -> String {
     if variables.secret.is_none() {
         return "NOT AUTHENTICATED: each host can set its own API token, and read the shared keyspace. The next upgrade \
             prevents that, unless the file says authenticate-variables = false. To start it now, set \
-            authenticate-variables = true, with an image newer than 0.4.0 (docs/applications/variables.md)."
+            authenticate-variables = true, with this release's image (docs/applications/variables.md)."
             .to_owned();
     }
     let Some(release) = &cluster.release else {
-        return "checked by each node, which needs an image newer than 0.4.0".to_owned();
+        return "checked by each node, unless its image is too old for that".to_owned();
     };
     let audited = synod_audit::compose::variables_of(&release.json);
     match secrets::withdraws_access(variables, journal) || journal.needs_review {

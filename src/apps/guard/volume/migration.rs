@@ -52,7 +52,9 @@ pub(super) fn migrate(
         return Err(Exit::Failed.with(why).into());
     }
     filled?;
-    tracing::info!("the volume has format 2. Guards of release 0.3.0 can no longer open it");
+    tracing::info!(
+        "the volume now has format 2. A guard that knows only format 1 can no longer open it"
+    );
     Ok((writer, volume))
 }
 

@@ -293,7 +293,7 @@ pub(super) async fn approve(
         .map_err(|why| no_key(&why))?;
     if sha256.is_none() && ![KeyEpoch::V0, current].contains(&header.key_epoch()) {
         return Err(refused(
-            "The backup is from before a key rotation, so the approval must have its sha256. Use synod 0.3.0 or later.",
+            "The backup is from before a key rotation, so the approval must have its sha256. Update the `synod` command.",
         ));
     }
     backups.approve(Purpose::Restore, header, sha256);
