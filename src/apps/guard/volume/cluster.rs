@@ -1,5 +1,6 @@
 //! The cluster and the guest agent, as the engine needs them. Requests are repeated until their outcome is known.
 
+use super::anchoring::{self, Witnesses};
 use super::options::VolumeOptions;
 use crate::copy::own_name;
 use crate::copy::session::Session;
@@ -20,8 +21,6 @@ use tokio::time::timeout;
 use zeroize::Zeroizing;
 
 pub(super) const KEY_DOMAIN: &str = "synod/directory/v2";
-const ANCHOR_PAUSE: Duration = Duration::from_millis(200);
-const ANCHOR_REPORT_INTERVAL: Duration = Duration::from_secs(15);
 /// A checkpoint does not wait longer for the list of backups. It then deletes nothing.
 const BACKUPS_TIMEOUT: Duration = Duration::from_secs(3);
 const SLOW_LISTING_INTERVAL: Duration = Duration::from_secs(3_600);
@@ -168,56 +167,6 @@ impl Nodes {
         }))
     }
 
-    /// The two steps by which a write survives a compromised node together with a cold start. If it returns a reading,
-    /// the write's history is over and was not anchored, so the write must not be sent.
-    fn prepare(&self, write: &Write<'_>) -> Result<Option<Reading>, Error> {
-        // A node can replay the write on a fork with the same number of cold starts, unless an anchor rules that out.
-        let known = write.last.map_or(History::default(), |it| it.written);
-        if known != write.history {
-            let now = self.read()?;
-            let other = match now.history == write.history {
-                true => self.await_anchor(now.index, write.history)?,
-                false => Some(now),
-            };
-            if other.is_some() {
-                return Ok(other);
-            }
-        }
-        let written = *lock(&self.written);
-        if written.is_none() || written != write.last.map(|it| it.digest) {
-            self.retry(async || self.volume.refresh_voters().await)?;
-        }
-        Ok(None)
-    }
-
-    /// Waits until this index of the `known` history is anchored. It returns a reading if that shows another history.
-    fn await_anchor(&self, index: u64, known: History) -> Result<Option<Reading>, Error> {
-        let mut reported = Instant::now();
-        while let Some(anchor) = self.retry(async || self.volume.anchors(Some(index)).await)? {
-            let is_known = history(anchor.history) == known;
-            if is_known && anchor.size >= index {
-                break;
-            }
-            // Only a signed answer may end the wait early. A node that lags has another history too.
-            if !is_known
-                && let now = self.read()?
-                && now.history != known
-            {
-                return Ok(Some(now));
-            }
-            std::thread::sleep(ANCHOR_PAUSE);
-            if reported.elapsed() > ANCHOR_REPORT_INTERVAL {
-                tracing::info!(
-                    "waiting until the takeover or the cold start is anchored. Check the chain and the leader's gas"
-                );
-                reported = Instant::now();
-            }
-        }
-        // A majority of five can replace the anchor, unless four of them sign the next write.
-        self.retry(async || self.volume.refresh_voters().await)?;
-        Ok(None)
-    }
-
     async fn ask_for_backups(&self) -> Result<Backups, synod_client::Error> {
         let position = |(term, index)| Position { term, index };
         Ok(match self.volume.backup_positions().await? {
@@ -280,21 +229,21 @@ impl Nodes {
     }
 }
 
-impl Cluster for Nodes {
-    fn read(&self) -> Result<Reading, Error> {
-        self.retry(async || self.check(self.volume.read().await?))
+impl Witnesses for Nodes {
+    fn signed_reading(&self) -> Result<Reading, Error> {
+        self.read()
     }
 
-    fn write(&self, write: &Write) -> Result<Answer, Error> {
-        if self.volume.needs_witnesses()
-            && let Some(reading) = self.prepare(write)?
-        {
-            return Ok(Answer {
-                reading,
-                is_full: false,
-                room: Room::default(),
-            });
-        }
+    fn anchored(&self, index: u64) -> Result<Option<(History, u64)>, Error> {
+        let anchor = self.retry(async || self.volume.anchors(Some(index)).await)?;
+        Ok(anchor.map(|it| (history(it.history), it.size)))
+    }
+
+    fn refresh_voters(&self) -> Result<(), Error> {
+        self.retry(async || self.volume.refresh_voters().await)
+    }
+
+    fn send(&self, write: &Write) -> Result<Answer, Error> {
         let request = VolumeWrite {
             last: write.last.map(|it| (it.value, Hash(it.digest))),
             recovery_term: write.history.recovery_term,
@@ -335,6 +284,20 @@ impl Cluster for Nodes {
             })
         })
     }
+}
+
+impl Cluster for Nodes {
+    fn read(&self) -> Result<Reading, Error> {
+        self.retry(async || self.check(self.volume.read().await?))
+    }
+
+    fn write(&self, write: &Write) -> Result<Answer, Error> {
+        let written = *lock(&self.written);
+        match self.volume.needs_witnesses() {
+            true => anchoring::write(self, write, written),
+            false => self.send(write),
+        }
+    }
 
     fn should_stage(&self) -> bool {
         match *lock(&self.staging) {
@@ -372,7 +335,7 @@ impl Cluster for Nodes {
     }
 
     fn anchor(&self, index: u64, known: History) -> Result<(), Error> {
-        self.await_anchor(index, known).map(drop)
+        anchoring::await_anchor(self, index, known).map(drop)
     }
 
     fn has_anchors(&self) -> Result<bool, Error> {

@@ -1,6 +1,7 @@
 //! Connects the storage engine to the cluster, the bucket, the disk and the mount. `docs/design/volume.md` describes the
 //! design.
 
+mod anchoring;
 mod bucket;
 mod cache;
 mod cluster;
