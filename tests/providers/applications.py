@@ -20,7 +20,7 @@ from cli import Fault
 from guest import Cvm
 from harness import seaweedfs
 from harness.application import NOTES, ask_notes
-from harness.tools import OWNER_KEY, ROOT, SYNOD, Json, Refused, request, run, running, toml, until
+from harness.tools import OWNER, OWNER_KEY, ROOT, SYNOD, Json, Refused, request, run, running, toml, until
 from programs import FOUNDRY, sha256
 from rehearsal import Site
 
@@ -197,7 +197,7 @@ def merged_files(site: Site) -> None:
 
 
 def wrong_bucket(site: Site) -> None:
-    """A bucket with a mistyped prefix works, but lacks the data."""
+    """A bucket with a mistyped prefix works, but lacks the data. An upgrade without a snapshot needs consent."""
     os.environ["PATH"] += f":{ROOT}/target/seaweedfs/bin"
     Path("bucket.key").write_text(f"{seaweedfs.KEY_ID}:{seaweedfs.SECRET}")
     url = f"https://rpc1.test:{gateway.BUCKET_PORT}/{seaweedfs.NAME}/notes"
@@ -216,6 +216,11 @@ def wrong_bucket(site: Site) -> None:
             site.applications["notes"]["bucket"] = url
             site.deploy()
             assert ask_notes()["notes"] == ["kept"]
+            write_notes(site, version=2)
+            with patch.dict(site.keys, owner=OWNER):
+                site.refuses("--no-snapshot", "--unsigned")
+            assert "took volume snapshot" not in site.deploy("--no-snapshot")
+            assert [it.boots for it in copies(site, "notes")] == [2, 2]
 
 
 def absent_cvms(site: Site) -> None:

@@ -20,6 +20,7 @@ sys.path.append(str(Path(__file__).resolve().parents[1] / "support"))
 import applications
 import boots
 import database
+import disasters
 import guide
 import hosts
 import journeys
@@ -47,6 +48,7 @@ TABLE: list[tuple[Callable[[Site], None], list[str], dict[str, int]]] = [
     (refusals.wrong_gateway, ["dstack"], {}),
     (refusals.given_up_nodes, ["dstack"], {}),
     (refusals.uncertain_orders, ["dstack"], {}),
+    (disasters.most_disks_lost, ["dstack"], {"hosts": 6}),
     (boots.tcb_grace, ["dstack"], {}),
     (boots.departed_node, ["dstack"], {}),
     (hosts.replaced_variables, BOTH, {}),

@@ -6,7 +6,7 @@ use crate::args::{all, flag, switch};
 use crate::demo::cloud;
 use anyhow::{Context, Result};
 use clap::parser::ValueSource;
-use clap::{Arg, ArgAction, ArgMatches, Command};
+use clap::{Arg, ArgAction, ArgGroup, ArgMatches, Command};
 use synod_audit::compose::application::client;
 use synod_deploy::{Error, Kind, Options, Restarts};
 
@@ -28,9 +28,12 @@ pub(super) fn command() -> Command {
             switch("restart-all", "Update all nodes at once, after a key rotation or without a quorum"),
             flag("restore", "BACKUP", "Rebuild a cluster whose disks are all lost, from the latest scheduled backup or from this file or URL")
                 .num_args(0..=1).default_missing_value("").conflicts_with_all(["init", "stop"]),
-            options::discard_flag().requires("restore"),
+            switch("recover", "Rebuild a cluster that has lost most of its disks, from the latest log that remains")
+                .conflicts_with_all(["init", "stop", "revert"]),
+            options::discard_flag().requires("loss"),
             flag("revert", "APP", "After a failed upgrade, return this application to the version that last served")
                 .conflicts_with_all(["init", "stop", "restore"]),
+            switch("no-snapshot", "Upgrade applications without first taking a volume snapshot to go back to"),
             flag("absent", "CVM", "Declare these CVMs lost: names with commas, or `all` for each that is gone from its host").action(ArgAction::Append),
             flag("readopt", "NODE", "Adopt this node's CVM again after it left or was deactivated").action(ArgAction::Append).value_parser(synod_input::integer),
             rotate::earlier_root_flag(),
@@ -38,6 +41,7 @@ pub(super) fn command() -> Command {
             flag("rpc-ca", "FILE", "Root certificates (PEM) for this command's RPC requests"),
             switch("stop", "Stop the simulator and its nodes, and keep their data").conflicts_with_all(["init", "plan"]),
         ])
+        .group(ArgGroup::new("loss").args(["restore", "recover"]))
         .args(options::key_options())
         .after_help(signer::help(
             "synod deploy --init simulator\n\
@@ -73,21 +77,24 @@ pub(super) async fn run(args: &ArgMatches, parse_guard: ParseGuard) -> Result<()
     if args.get_flag("stop") {
         return synod_deploy::stop(&file);
     }
+    let recovers = args.get_flag("recover");
     let options = Options {
         key: signer::source(args),
         unsigned: args.get_flag("unsigned"),
         plan_only: args.get_flag("plan"),
         never_asks: args.get_flag("yes"),
         tops_up: args.get_flag("top-up"),
-        restarts: match args.get_flag("restart-all") || restore.is_some() {
+        restarts: match args.get_flag("restart-all") || restore.is_some() || recovers {
             true => Restarts::AllAtOnce,
             false => Restarts::OneAtATime,
         },
         restore,
+        recovers,
         revert: args
             .get_one::<String>("revert")
             .map(|it| synod_input::key(it)),
         discards_newer_writes: args.get_flag(options::DISCARD_NEWER),
+        skips_snapshot: args.get_flag("no-snapshot"),
         absent: all::<String>(args, "absent")
             .iter()
             .flat_map(|it| synod_input::list(it))

@@ -130,6 +130,20 @@ impl Group<'_> {
     }
 }
 
+/// See `Facts::omitted_logs`.
+pub(super) async fn omitted_logs(spec: &Spec, folder: &Folder, journal: &Journal) -> Vec<String> {
+    let mut names = Vec::new();
+    for cvm in journal.cvms.iter().filter(|it| it.url.is_some()) {
+        let wanted = spec.nodes.get(&cvm.node);
+        let is_omitted = match cvm.is_deleted {
+            false => wanted.is_none_or(|it| it.host != cvm.host),
+            true => cvm.is_adopted && nodes::status(folder, cvm.url.as_deref()).await.is_ok(),
+        };
+        names.extend(is_omitted.then(|| cvm.name.clone()));
+    }
+    names
+}
+
 /// The presence of a CVM that the file no longer puts on `host`, if asking that host has failed with `why`.
 fn on_former_host(deployment: &Spec, host: &str, why: &anyhow::Error) -> Presence {
     let of_applications = deployment

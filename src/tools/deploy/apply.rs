@@ -1,10 +1,13 @@
 //! Carries out the steps of a plan.
 
+mod admission;
 mod adoption;
 mod before_restart;
 mod level;
 mod quota_request;
+mod recovering;
 mod restoring;
+mod survey;
 
 use super::cluster::Cluster;
 use super::file::{Kind, LIFETIME_S, NODES_MAX};
@@ -18,15 +21,12 @@ use super::{changes, clients, following, nodes, receipts, release};
 use anyhow::{Context, Result, ensure};
 use std::collections::BTreeSet;
 use std::time::Duration;
-use synod_api::client::Method;
-use synod_api::types::{AppDecision, Apps};
 use synod_chain::governance::{Action, Decision};
 use synod_chain::operator::{self, Access, DeployParams};
 use synod_chain::pinned::Entry;
 use synod_command::output::{plain, warn};
 use synod_command::owner::report;
 use synod_wire::Address;
-use synod_wire::key::message_digest;
 
 pub(super) struct Run<'a> {
     pub cluster: Cluster<'a>,
@@ -44,6 +44,8 @@ pub(super) struct Run<'a> {
     pub admissions: Vec<String>,
     /// The backup of `--restore`.
     pub backup: Option<Chosen>,
+    /// `--discard-newer-writes`.
+    pub discards_newer_writes: bool,
     /// For each wait.
     pub timeout: Duration,
 }
@@ -104,6 +106,7 @@ impl Run<'_> {
             Step::Adopt(node) => return self.adopt(node).await,
             Step::CheckBackup => return self.check_backup().await,
             Step::Restore => return self.restore().await,
+            Step::Recover => return self.recover().await,
             Step::Join(node) => return self.join(node).await,
             Step::Publish => return self.publish().await,
             Step::SetQuotas(_) => {
@@ -276,7 +279,8 @@ impl Run<'_> {
         let spares = async || {
             let warnings = nodes::ensure_spare(folder, journal, node, keeps_disk).await;
             warnings.with_context(|| {
-                format!("node {node} cannot restart yet. If the cluster needs this change to recover, pass --restart-all")
+                format!("node {node} cannot restart yet. If the cluster needs this change to work again, pass --restart-all. \
+                    If lost disks keep it from electing a leader, pass --recover")
             })
         };
         let warnings = match spares().await {
@@ -385,7 +389,7 @@ impl Run<'_> {
         } = &self.cluster;
         let has_log = until(self.timeout, async || {
             let status = nodes::status(folder, Some(url)).await?;
-            if nodes::waits_for_log(&status) && restoring::all_logs_are_lost(&self.cluster).await {
+            if nodes::waits_for_log(&status) && survey::all_logs_are_lost(&self.cluster).await {
                 return Ok(false);
             }
             ensure!(
@@ -404,7 +408,7 @@ impl Run<'_> {
             Ok(true)
         })
         .await?;
-        ensure!(has_log, restoring::ALL_LOST);
+        ensure!(has_log, survey::ALL_LOST);
         self.cluster.cvm(node).booted_after = None;
         Ok(())
     }
@@ -422,7 +426,8 @@ impl Run<'_> {
         .await?;
         let block = self.cluster.chain()?.head().await?.number;
         let record = following::next(self.cluster.journal.following, spec.delay_s, block);
-        self.cluster.journal.following = following::is_wanted(&self.cluster).then_some(record);
+        self.cluster.journal.following =
+            following::is_wanted(spec, &self.cluster.journal).then_some(record);
         let kms_id = hex::encode(&self.cluster.kms.id);
         self.cluster.journal.served = Some(Served {
             kms_id,
@@ -439,40 +444,6 @@ impl Run<'_> {
         receipts::retire_others(&self.cluster, self.payer.ground).await?;
         changes::record_served(&self.cluster)?;
         clients::write_all(&mut self.cluster)
-    }
-
-    /// It never overrides a decision that the owner made with `synod app`.
-    async fn admit(&mut self, app: Address) -> Result<()> {
-        let leader = nodes::leader(self.cluster.folder, &self.cluster.journal).await?;
-        let domain = self.cluster.chain()?.domain();
-        let mut decision = AppDecision::default();
-        (decision.app, decision.number, decision.admitted) = (app.to_string(), 1, true);
-        if leader
-            .get::<Apps>("/apps")
-            .await?
-            .apps
-            .iter()
-            .any(|it| it.app == decision.app)
-        {
-            return Ok(());
-        }
-        let Some(wallet) = self.payer.owner_wallet() else {
-            self.admissions.push(format!(
-                "synod app admit {app} --print --node {} --tls-ca {} --contract {} --chain-id {}",
-                leader.url(),
-                self.cluster.folder.path.join("ca.pem").display(),
-                domain.contract,
-                domain.chain_id
-            ));
-            return Ok(());
-        };
-        let signature = operator::sign(wallet, message_digest(decision.message(domain).as_bytes()));
-        decision.signature = format!("0x{}", hex::encode(signature));
-        leader
-            .call::<AppDecision>(Method::POST, "/apps", &serde_json::to_string(&decision)?)
-            .await?;
-        self.cluster.journal.apps.insert(decision.app, true);
-        Ok(())
     }
 
     fn delete(&mut self, name: &str) -> Result<()> {

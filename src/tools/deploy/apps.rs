@@ -68,8 +68,8 @@ impl Site<'_> {
             self.folder.path.display()
         );
         ensure!(
-            self.options.restore.is_none(),
-            "--restore rebuilds a cluster, and this file has only applications"
+            !self.options.accepts_loss(),
+            "--restore and --recover rebuild a cluster, and this file has only applications"
         );
         let theirs = Published::open(&self.path(self.spec.cluster.as_deref().unwrap_or_default())?)
             .context("`cluster`")?;
@@ -119,9 +119,9 @@ impl Site<'_> {
                 .try_for_each(summary::show_preview);
         }
         let cluster = Published::open(&self.folder.path)?;
-        let apps = match self.options.restore {
-            Some(_) => self.after_restore(&cluster, wallet.as_deref()).await?,
-            None => Vec::from_iter(&self.spec.applications),
+        let apps = match self.options.accepts_loss() {
+            true => self.after_loss(&cluster, wallet.as_deref()).await?,
+            false => Vec::from_iter(&self.spec.applications),
         };
         if let Some(name) = &self.options.revert {
             let app = apps.iter().find(|it| it.name == *name);
@@ -150,7 +150,7 @@ impl Site<'_> {
                 why.context(format!("[app.{}]", app.name))
             });
         }
-        if self.options.restore.is_some() {
+        if self.options.accepts_loss() {
             return finish(failures);
         }
         for (name, journal) in journal::of_applications(self.folder) {
@@ -217,7 +217,7 @@ impl Site<'_> {
         };
         let stops_copy = |it: &Step| matches!(it, Step::Update(_) | Step::Delete(_));
         ensure!(
-            options.restore.is_none() || !steps.iter().any(stops_copy),
+            !options.accepts_loss() || !steps.iter().any(stops_copy),
             "a copy has returned, and may have the only newest data. Run: synod app status {}",
             app.name
         );
@@ -236,6 +236,9 @@ impl Site<'_> {
             .payer(&application, &at, (&steps, &cost), wallet.take())
             .await?;
         application.wallet = payer.signer.as_ref().map(|it| Arc::clone(&it.wallet));
+        if steps.iter().any(stops_copy) {
+            application.check_approver().await?;
+        }
         let applied = application.apply(&mut payer, &steps).await;
         *wallet = payer.signer.map(|it| it.wallet);
         match applied {
@@ -293,11 +296,7 @@ impl Site<'_> {
 
     /// Returns the applications that have lost every CVM, and so get new ones in this run. The others are left alone,
     /// because a copy may hold the only newest data. They need no compose file either.
-    async fn after_restore(
-        &self,
-        cluster: &Published,
-        wallet: Option<&Wallet>,
-    ) -> Result<Vec<&App>> {
+    async fn after_loss(&self, cluster: &Published, wallet: Option<&Wallet>) -> Result<Vec<&App>> {
         let mut lost = Vec::new();
         let (mut remaining, journals) = (Vec::new(), journal::of_applications(self.folder));
         let (addresses, wallet) = (
@@ -328,7 +327,7 @@ impl Site<'_> {
                 );
                 continue;
             }
-            // The backup may be older than the admission.
+            // The backup or the remaining log may be older than the admission.
             let id = address.app_id.parse()?;
             if let Err(why) = admission::ensure(self, app, cluster, id, wallet).await {
                 say!("app        {}: {why:#}", app.name);

@@ -23,7 +23,8 @@ pub(super) async fn run(cluster: &Cluster<'_>, facts: &Facts) -> Result<()> {
             "warning: old backups will pile up in the bucket {location}: {why}"
         )),
         Err(why)
-            if is_new(cluster, facts, backup)? && !(facts.restores && can_list(backup).await) =>
+            if is_new(cluster, facts, backup)?
+                && !((facts.restores || facts.recovers) && can_list(backup).await) =>
         {
             return Err(why.context(format!(
                 "the bucket {location} does not work, so nothing was changed. Correct the table [backup], or the \

@@ -2,7 +2,7 @@
 
 use super::cluster::Cluster;
 use super::file::{Clients, Kind, Spec};
-use super::journal::Following;
+use super::journal::{Following, Journal};
 use super::{evaluation, nodes, release};
 use anyhow::{Context, Result};
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,9 +28,8 @@ const HEADER: &str = "\
 ";
 
 /// Without the key `clients`, a new cluster's clients follow it, and those of an existing one stay as they are.
-pub(super) fn is_wanted(cluster: &Cluster<'_>) -> bool {
-    let journal = &cluster.journal;
-    match cluster.spec.clients {
+pub(super) fn is_wanted(spec: &Spec, journal: &Journal) -> bool {
+    match spec.clients {
         Some(clients) => clients == Clients::Follow,
         None => journal.following.is_some() || journal.served.is_none(),
     }
@@ -38,7 +37,10 @@ pub(super) fn is_wanted(cluster: &Cluster<'_>) -> bool {
 
 /// What applications may have been given, unless the owner has ended the following.
 pub(super) fn handed_out(cluster: &Cluster<'_>) -> Option<Following> {
-    cluster.journal.following.filter(|_| is_wanted(cluster))
+    cluster
+        .journal
+        .following
+        .filter(|_| is_wanted(cluster.spec, &cluster.journal))
 }
 
 /// The record once all nodes serve at `block`. A policy with a new delay starts there, or it would refuse what they run.
@@ -158,7 +160,7 @@ pub(super) fn write(cluster: &Cluster<'_>, following: Following) -> Result<Strin
 /// The plan's lines about guard and the sidecar.
 pub(super) fn describe(cluster: &Cluster<'_>) -> Result<Vec<String>> {
     let (spec, folder) = (cluster.spec, cluster.folder);
-    if !is_wanted(cluster) {
+    if !is_wanted(cluster.spec, &cluster.journal) {
         return Ok(vec![
             "clients    Guard and the sidecar need the new policy.toml after each change of code or hosts (`clients`)."
                 .to_owned(),

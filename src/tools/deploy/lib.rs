@@ -309,6 +309,7 @@ async fn converge<'a>(
         admitted_at: (!steps.iter().any(Step::changes_cvm)).then_some(0),
         admissions: Vec::new(),
         backup,
+        discards_newer_writes: options.discards_newer_writes,
         outdated: facts.outdated,
         timeout: options.timeout,
     };
@@ -396,7 +397,11 @@ async fn observe(
     variables::observe(cluster, &mut facts).await?;
     facts.has_followers = following::handed_out(cluster).is_some();
     facts.lost_hosts = following::lost_hosts(cluster).await;
-    facts.restores = options.restore.is_some();
+    (facts.restores, facts.recovers) = (options.restore.is_some(), options.recovers);
+    if options.recovers && !options.discards_newer_writes {
+        facts.omitted_logs =
+            absent::omitted_logs(cluster.spec, cluster.folder, &cluster.journal).await;
+    }
     for node in &options.readopt {
         let missing = || format!("--readopt: the file has no [node.{node}]");
         facts

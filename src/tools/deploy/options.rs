@@ -17,10 +17,14 @@ pub struct Options<'a> {
     pub restarts: Restarts,
     /// The backup to restore: a file, a name in the bucket, or empty for the latest there.
     pub restore: Option<&'a str>,
-    /// Restore it although a newer backup exists or may be hidden.
+    /// Replace the lost nodes of a cluster that has no leader, and continue from the latest log that remains.
+    pub recovers: bool,
+    /// Restore or recover although newer writes may still exist.
     pub discards_newer_writes: bool,
     /// The application that goes back to the version which last served.
     pub revert: Option<String>,
+    /// Upgrade applications without taking a volume snapshot first.
+    pub skips_snapshot: bool,
     /// The names of CVMs that the user confirms are lost, or `all`.
     pub absent: Vec<String>,
     /// Nodes whose CVM is adopted again after it left or was deactivated.
@@ -32,4 +36,11 @@ pub struct Options<'a> {
     pub rpc_ca: Option<&'a str>,
     /// Checks an application's options with guard's own parser.
     pub parse_guard: fn(Kind, &Flags) -> anyhow::Result<()>,
+}
+
+impl Options<'_> {
+    /// Whether the cluster may lose writes in this run. An application's copy may then have the only newest data.
+    pub(crate) fn accepts_loss(&self) -> bool {
+        self.restore.is_some() || self.recovers
+    }
 }

@@ -32,6 +32,10 @@ pub(super) struct Facts {
     pub levels: Option<(u8, u8)>,
     /// `--restore`: every disk is lost.
     pub restores: bool,
+    /// `--recover`: too many disks are lost to elect a leader.
+    pub recovers: bool,
+    /// CVMs that a recovery would not ask, although their disks may still exist. Any of them may have the latest log.
+    pub omitted_logs: Vec<String>,
     pub delay_s: u64,
     /// The delay that the nodes apply, once all of them have served.
     pub served_delay_s: Option<u32>,
@@ -138,6 +142,7 @@ pub(super) enum Step {
     },
     CheckBackup,
     Restore,
+    Recover,
     Join(u64),
     Publish,
     SetQuotas([Option<u64>; 3]),
@@ -301,7 +306,8 @@ fn on_nodes(facts: &Facts, rotates: bool, is_rolling: bool) -> Vec<Step> {
             steps.push(Step::Start(node));
         }
         steps.extend((is_rolling && it.is_replacement).then_some(Step::AwaitQuorum(node)));
-        steps.extend((rotates || facts.restores || !it.is_adopted).then_some(Step::Adopt(node)));
+        let adopts_all = rotates || facts.restores || facts.recovers;
+        steps.extend((adopts_all || !it.is_adopted).then_some(Step::Adopt(node)));
         if it.is_booting || steps.len() > before {
             steps.push(Step::Join(node));
         }
@@ -309,6 +315,7 @@ fn on_nodes(facts: &Facts, rotates: bool, is_rolling: bool) -> Vec<Step> {
     if facts.restores {
         steps.extend([Step::CheckBackup, Step::Restore]);
     }
+    steps.extend(facts.recovers.then_some(Step::Recover));
     let is_down = facts
         .nodes
         .values()
@@ -318,7 +325,7 @@ fn on_nodes(facts: &Facts, rotates: bool, is_rolling: bool) -> Vec<Step> {
         Step::Start(node) | Step::Update(node) if facts.nodes[node].is_stopped => 0,
         Step::CheckBackup => 2,
         Step::Adopt(_) if !is_rolling || is_down => 3,
-        Step::Restore => 4,
+        Step::Restore | Step::Recover => 4,
         Step::Join(_) if !is_rolling || is_down => 5,
         _ => 1,
     });
@@ -369,6 +376,7 @@ impl Step {
             | Self::AwaitQuorum(_)
             | Self::CheckBackup
             | Self::Restore
+            | Self::Recover
             | Self::Join(_)
             | Self::Publish => 0,
         }
@@ -427,6 +435,9 @@ impl Step {
             Self::CheckBackup => "let a node authenticate the backup, and check the disks".to_owned(),
             Self::Restore => {
                 "RESTORE the backup, and accept the loss of all later writes".to_owned()
+            }
+            Self::Recover => {
+                "RECOVER from the latest log, and accept the loss of writes that only the lost disks had".to_owned()
             }
             Self::Join(node) => format!("wait until node {node} has caught up"),
             Self::Publish => "verify the cluster, and write the clients' files".to_owned(),

@@ -42,6 +42,9 @@ pub(super) fn question(options: &Options<'_>) -> &'static str {
         Some(_) => {
             "All writes after this backup are discarded permanently. Are all newer disks lost for good?"
         }
+        None if options.recovers => {
+            "Writes that only the lost disks had are discarded permanently. Are those disks lost for good?"
+        }
         None => "Continue?",
     }
 }

@@ -7,7 +7,7 @@ use super::cluster::Cluster;
 use super::file::{Setting, Spec};
 use super::journal::{Folder, Journal};
 use super::{changes, following, nodes};
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use synod_attest::measured_switch;
 use synod_proof::strict::quorum;
 
@@ -75,38 +75,39 @@ fn keeps_protection(spec: &Spec, journal: &Journal) -> bool {
     journal.survives_compromised_node && !spec.defers_plain_signing
 }
 
-fn may_protect(cluster: &Cluster<'_>) -> bool {
-    let spec = cluster.spec;
-    keeps_protection(spec, &cluster.journal)
-        || is_on(spec) && is_even(spec) && !spec.defers_plain_signing
+fn may_protect(spec: &Spec, journal: &Journal) -> bool {
+    keeps_protection(spec, journal) || is_on(spec) && is_even(spec) && !spec.defers_plain_signing
 }
 
 /// Records whether the policies get the protection. Call it once all nodes serve.
 pub(super) async fn record(cluster: &mut Cluster<'_>) -> Result<()> {
-    let mut survives = may_protect(cluster);
-    if !survives {
-        cluster.journal.survives_compromised_node = false;
-        return Ok(());
+    let mut survives = may_protect(cluster.spec, &cluster.journal);
+    if survives {
+        let leader = nodes::leader(cluster.folder, &cluster.journal).await?;
+        let supported = leader.upgrade_status().await?.supported_level;
+        survives = survives_at(supported, &cluster.journal)?;
     }
-    let leader = nodes::leader(cluster.folder, &cluster.journal).await?;
-    let supported = leader.upgrade_status().await?.supported_level;
-    if cluster.journal.survives_compromised_node {
+    cluster.journal.survives_compromised_node = survives;
+    Ok(())
+}
+
+/// Whether strict voters that all support this feature level give the protection. It fails if they would end it.
+fn survives_at(supported: Option<u8>, journal: &Journal) -> Result<bool> {
+    if journal.survives_compromised_node {
         ensure!(
             supported.is_none_or(|it| it >= LEVEL_MIN),
             "the applications no longer survive a compromised node, because the nodes' release is too old. Upgrade \
              `image`, or set strict-signing = false in [options]"
         );
-    } else {
-        ensure!(supported.is_some(), "a voter has not reported its release");
-        survives = supported >= Some(LEVEL_MIN);
-        if !survives {
-            synod_command::output::warn(
-                "warning: the applications still trust every node, because the nodes' release is too old. Upgrade `image`",
-            );
-        }
+        return Ok(true);
     }
-    cluster.journal.survives_compromised_node = survives;
-    Ok(())
+    let survives = supported.context("a voter has not reported its release")? >= LEVEL_MIN;
+    if !survives {
+        synod_command::output::warn(
+            "warning: the applications still trust every node, because the nodes' release is too old. Upgrade `image`",
+        );
+    }
+    Ok(survives)
 }
 
 /// The processors that must sign for this many voters.
@@ -122,7 +123,7 @@ pub(super) fn task(cluster: &Cluster<'_>) -> Option<String> {
     let (dir, policy) = (cluster.folder.path.display(), following::POLICY);
     let purpose = match (
         cluster.journal.survives_compromised_node,
-        may_protect(cluster),
+        may_protect(cluster.spec, &cluster.journal),
     ) {
         (false, true) => "Only then do they survive a compromised node",
         (true, false) => "Then repeat this command, which turns strict signing off",
@@ -131,14 +132,14 @@ pub(super) fn task(cluster: &Cluster<'_>) -> Option<String> {
     let task = format!(
         "Give the new {dir}/{policy} to the applications that you deploy yourself. {purpose}."
     );
-    following::is_wanted(cluster).then_some(task)
+    following::is_wanted(cluster.spec, &cluster.journal).then_some(task)
 }
 
 /// The plan's line about the voters.
-pub(super) fn describe(cluster: &Cluster<'_>) -> String {
-    let (spec, voters) = (cluster.spec, cluster.spec.nodes.len());
-    let state = match (may_protect(cluster), is_even(spec)) {
-        (true, _) if !following::is_wanted(cluster) => {
+pub(super) fn describe(spec: &Spec, journal: &Journal) -> String {
+    let voters = spec.nodes.len();
+    let state = match (may_protect(spec, journal), is_even(spec)) {
+        (true, _) if !following::is_wanted(spec, journal) => {
             "applications TRUST EVERY NODE, because their policy is pinned. With clients = \"follow\", they survive one \
             that is compromised."
                 .to_owned()
@@ -158,4 +159,37 @@ pub(super) fn describe(cluster: &Cluster<'_>) -> String {
         (false, false) => "applications TRUST EVERY NODE. Four or six voters survive one that is compromised.".to_owned(),
     };
     format!("voters     {voters}: {state}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::file::{self, Clients, Kind};
+
+    #[test]
+    fn the_plan_promises_the_protection_only_to_applications_that_follow() {
+        let mut spec = file::parse(file::template(Kind::Simulator).as_bytes()).unwrap();
+        by_default(&mut spec);
+        assert!(!describe(&spec, &Journal::default()).contains("TRUST EVERY NODE"));
+        spec.clients = Some(Clients::Pinned);
+        let line = describe(&spec, &Journal::default());
+        assert!(
+            line.contains("TRUST EVERY NODE") && line.contains("pinned"),
+            "{line}"
+        );
+    }
+
+    #[test]
+    fn an_older_release_neither_starts_the_protection_nor_ends_it_silently() {
+        let (levels, mut journal) = ([None, Some(5), Some(6)], Journal::default());
+        assert_eq!(
+            levels.map(|it| survives_at(it, &journal).ok()),
+            [None, Some(false), Some(true)]
+        );
+        journal.survives_compromised_node = true;
+        assert_eq!(
+            levels.map(|it| survives_at(it, &journal).ok()),
+            [Some(true), None, Some(true)]
+        );
+    }
 }

@@ -89,7 +89,7 @@ pub(super) fn show(
     {
         say!("{:<11}{line}", if index == 0 { "gas" } else { "" });
     }
-    say!("{}", super::strict::describe(cluster));
+    say!("{}", super::strict::describe(spec, &cluster.journal));
     for line in following::describe(cluster)? {
         say!("{line}");
     }

@@ -1,7 +1,7 @@
 //! Raises the cluster's feature level, with the signed request of `synod upgrade --raise`.
 
 use super::Run;
-use super::restoring::client;
+use super::survey::client;
 use crate::file::Kind;
 use crate::nodes;
 use crate::wait::until;

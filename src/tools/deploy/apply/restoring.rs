@@ -2,16 +2,17 @@
 //! signatures. What the nodes report decides what is left to do, so an interrupted run can be repeated.
 
 use super::Run;
-use crate::cluster::Cluster;
+use super::recovering::NewerBackups;
+use super::survey::{Statuses, client, has_recovered, statuses};
 use crate::nodes;
 use crate::restore::obstacles::{Logs, NO_EMPTY_DISK, later_log};
 use crate::restore::{Chosen, is_final};
 use crate::wait::{Paused, until};
 use anyhow::{Context, Result, bail, ensure};
 use rand_core::{OsRng, RngCore};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
-use synod_api::client::{self, Client, Method};
+use synod_api::client::{self, Method};
 use synod_api::types::{Acknowledgement, Position, Status};
 use synod_chain::operator;
 use synod_command::output::warn;
@@ -19,41 +20,8 @@ use synod_command::owner::report;
 use synod_node::clock::unix_seconds;
 use synod_wire::{Incarnation, Request, Token};
 
-pub(super) const ALL_LOST: &str = "every node has lost its disk. To restore a backup, run `synod deploy --restore`. To \
-    start with an empty log instead, run `synod recover` (docs/cluster/recover.md)";
-/// The plan has compared the backup with the bucket and the anchor already, and the nodes may have no access to the bucket.
-const DISCARD: &str = r#"{"discard_newer_writes":true}"#;
 const SIGNATURE_LIFETIME_S: u64 = 120;
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(40);
-
-type Statuses = BTreeMap<u64, Status>;
-
-pub(super) fn client(cluster: &Cluster<'_>, node: u64) -> Result<Client> {
-    // A node that has left the file can still be a voter.
-    let wanted = cluster.spec.nodes.get(&node);
-    let index = wanted.and_then(|it| cluster.journal.find(node, &it.host));
-    let url = index.and_then(|it| cluster.journal.cvms[it].url.as_deref());
-    nodes::client(cluster.folder, url)
-}
-
-async fn statuses(cluster: &Cluster<'_>) -> Result<Statuses> {
-    let mut all = Statuses::new();
-    for &node in cluster.spec.nodes.keys() {
-        all.insert(node, client(cluster, node)?.status().await?);
-    }
-    Ok(all)
-}
-
-pub(super) async fn all_logs_are_lost(cluster: &Cluster<'_>) -> bool {
-    let is_lost = |it: &Status| nodes::waits_for_log(it) && it.log.position.index == 0;
-    statuses(cluster)
-        .await
-        .is_ok_and(|all| all.values().all(is_lost))
-}
-
-fn has_recovered(all: &Statuses) -> bool {
-    all.values().any(|it| it.is_leader && it.takes_writes)
-}
 
 /// A recovery elects the log with the latest term, even a short one from an earlier restore or an empty start.
 fn ensure_is_latest(restored: Position, all: &Statuses) -> Result<()> {
@@ -139,7 +107,8 @@ impl Run<'_> {
         })
         .await?;
         ensure_is_latest(restored, &all)?;
-        self.recover(holder, &owned).await?;
+        // The plan has compared the backup with the bucket and the anchor, and the nodes may have no access to the bucket.
+        self.accept_loss(holder, NewerBackups::Discard).await?;
         report(
             "        Repeat any later revocation, and see \"What clients see\" in docs/cluster/recover.md.",
         );
@@ -189,68 +158,6 @@ impl Run<'_> {
         Err(failure)
     }
 
-    /// Gives the owner's consent for each of its nodes, until one leads.
-    async fn recover(&self, holder: u64, owned: &BTreeSet<u64>) -> Result<()> {
-        let nodes = &self.cluster.spec.nodes;
-        let can_elect = owned.contains(&holder) && 2 * owned.len() > nodes.len();
-        let mut consents = BTreeSet::new();
-        let has_leader = until(self.timeout, async || {
-            let all = statuses(&self.cluster).await?;
-            if has_recovered(&all) {
-                return Ok(true);
-            }
-            let order = [&holder]
-                .into_iter()
-                .chain(owned)
-                .filter(|it| owned.contains(it));
-            for status in order.map(|it| &all[it]) {
-                let boot = (status.token_id, status.incarnation);
-                if status.muted && !consents.contains(&boot) {
-                    self.ensure_sees_backup(status.token_id, &all[&holder])
-                        .await?;
-                    self.post_signed(status, "/recovery", DISCARD).await??;
-                    consents.insert(boot);
-                }
-            }
-            ensure!(!can_elect, "the nodes are electing a leader");
-            Ok(false)
-        })
-        .await?;
-        let mut others = Vec::from_iter(nodes.keys().filter(|it| !owned.contains(it)));
-        others.sort_by_key(|it| **it != holder);
-        let commands = others.into_iter().map(|it| {
-            Ok(format!(
-                "synod recover --discard-newer-writes {}",
-                self.signing_flags(*it)?
-            ))
-        });
-        ensure!(
-            has_leader,
-            Paused(format!(
-                "The owners must accept the loss. Sign these in order until a leader is elected, and then repeat the \
-                 command without --restore:\n{}",
-                commands.collect::<Result<Vec<_>>>()?.join("\n")
-            ))
-        );
-        Ok(())
-    }
-
-    /// Nodes that still believe every disk to be empty would use the consent to start an empty log.
-    async fn ensure_sees_backup(&self, node: u64, holder: &Status) -> Result<()> {
-        let members = client(&self.cluster, node)?.members().await?.members;
-        let seen = members.iter().find(|it| it.token_id == holder.token_id);
-        let is_seen = seen.is_some_and(|it| {
-            it.incarnation == holder.incarnation
-                && (it.state == "SELF" || it.state == "ALIVE" && it.applied > 0)
-        });
-        ensure!(
-            is_seen && holder.log.position.index > 0,
-            "node {node} does not see the restored node {} yet",
-            holder.token_id
-        );
-        Ok(())
-    }
-
     /// The inner error is the node's.
     pub(super) async fn post_signed(
         &self,
@@ -283,7 +190,7 @@ impl Run<'_> {
             .await)
     }
 
-    fn signing_flags(&self, node: u64) -> Result<String> {
+    pub(super) fn signing_flags(&self, node: u64) -> Result<String> {
         let cluster = &self.cluster;
         Ok(format!(
             "--print --token {node} --node {} --tls-ca {} --contract {} --chain-id {}",

@@ -32,10 +32,13 @@ impl Site<'_> {
             .join(synod_command::files::typed_path(text)?))
     }
 
-    /// What to do after an application's step has failed or paused. That is `usually`, unless this run has restored.
+    /// What to do after an application's step has failed or paused. That is `usually`, unless this run has rebuilt the cluster.
     pub(super) fn next_run(&self, usually: &'static str) -> &'static str {
         match self.options.restore {
             Some(_) => "The cluster is restored, so the next `synod deploy` needs no --restore",
+            None if self.options.recovers => {
+                "The cluster has recovered, so the next `synod deploy` needs no --recover"
+            }
             None => usually,
         }
     }

@@ -7,7 +7,7 @@ use super::state::Application;
 use super::urls;
 use crate::absent::{self, Presence};
 use crate::address::AppAddress;
-use crate::file::{App, Node};
+use crate::file::{App, Node, Spec};
 use crate::journal::Cvm;
 use crate::summary::Cost;
 use anyhow::Result;
@@ -77,7 +77,9 @@ pub(super) fn show(
             );
         }
         if app.bucket.is_none() {
-            say!("warning    It has no bucket, so only the cluster's backups hold its data.");
+            say!(
+                "warning    It has no bucket, so only the cluster's backups hold its data, and no upgrade has a snapshot to go back to."
+            );
         }
     }
     for line in quota {
@@ -120,12 +122,7 @@ fn trust(application: &Application<'_>) -> Vec<String> {
     if spec.provider == crate::file::Kind::Phala {
         lines.push("Phala's API chooses the key for which its CLI encrypts the variables, so Phala could read them.".to_owned());
     }
-    let is_shared = |node: &Node| app.hosts.values().any(|it| it.host == node.host);
-    for (id, _) in site.spec.nodes.iter().filter(|it| is_shared(it.1)) {
-        lines.push(format!(
-            "It shares the host of node {id}, so whoever breaks that processor can read, forge and roll back its data."
-        ));
-    }
+    lines.extend(shared_hosts(site.spec, app));
     if spec.cluster.is_some() {
         lines.push(format!(
             "The owner of the cluster {} can stop this application, and by changing the nodes' code roll its data back. It cannot read the data.",
@@ -133,6 +130,14 @@ fn trust(application: &Application<'_>) -> Vec<String> {
         ));
     }
     lines
+}
+
+pub(super) fn shared_hosts(deployment: &Spec, app: &App) -> Vec<String> {
+    let is_shared = |node: &Node| app.hosts.values().any(|it| it.host == node.host);
+    let shared = deployment.nodes.iter().filter(|it| is_shared(it.1));
+    Vec::from_iter(shared.map(|(id, _)| {
+        format!("It shares the host of node {id}, so whoever breaks that processor can read, forge and roll back its data.")
+    }))
 }
 
 fn states(statuses: &BTreeMap<&str, Result<CopyStatus>>) -> String {
@@ -180,18 +185,18 @@ pub(super) async fn show_state(application: &Application<'_>) -> Result<()> {
     Ok(())
 }
 
-/// For `--plan`, if a restore would give up all CVMs of an application.
+/// For `--plan`, if a restore or a recovery would give up all CVMs of an application.
 pub(super) fn show_lost(name: &str, found: &[(Cvm, Presence)]) -> Result<()> {
-    say!("\napp        {name} gets new copies. Its plan follows once the cluster is restored");
+    say!("\napp        {name} gets new copies. Its plan follows once the cluster serves");
     found
         .iter()
         .try_for_each(|(cvm, presence)| absent::show(cvm, *presence))
 }
 
-/// For an application of which no CVM runs after a restore of the cluster.
+/// For an application of which no CVM runs after a restore or a recovery of the cluster.
 pub(super) fn show_down(name: &str, found: &[(Cvm, Presence)]) -> Result<()> {
     say!(
-        "app        {name} is DOWN, because none of its CVMs runs. Run synod deploy without --restore."
+        "app        {name} is DOWN, because none of its CVMs runs. Run synod deploy without --restore or --recover."
     );
     if let Some(advice) = absent::advice(found) {
         say!("{advice}");
@@ -199,7 +204,7 @@ pub(super) fn show_down(name: &str, found: &[(Cvm, Presence)]) -> Result<()> {
     Ok(())
 }
 
-/// Names the applications that need their owner after a restore of the cluster.
+/// Names the applications that need their owner after a restore or a recovery of the cluster.
 pub(super) async fn show_waiting(site: &Site<'_>, addresses: &[(&str, &AppAddress)]) -> Result<()> {
     let (began, dir) = (Instant::now(), site.folder.path.display());
     for (name, address) in addresses {

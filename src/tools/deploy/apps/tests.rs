@@ -31,6 +31,20 @@ fn an_application_runs_on_hosts_of_nodes_or_on_its_own() {
 }
 
 #[test]
+fn the_plan_names_each_node_whose_host_an_application_shares() {
+    let lines = |hosts: &str| {
+        let spec = parsed(&format!("[app.shop]\ncompose = 'c.yaml'\n{hosts}")).unwrap();
+        super::summary::shared_hosts(&spec, &spec.applications[0])
+    };
+    assert!(lines("[app.shop.host.1]\nhost = 7").is_empty());
+    let shared = lines("hosts = [2]\n[app.shop.host.1]\nhost = 3");
+    assert!(
+        matches!(&shared[..], [a, b] if a.contains("node 2") && b.contains("node 3")),
+        "{shared:?}"
+    );
+}
+
+#[test]
 fn each_mistake_in_an_application_is_named() {
     for (lines, word) in [
         ("", "hosts"),

@@ -10,14 +10,15 @@ use anyhow::{Context, Result, ensure};
 use std::time::Duration;
 use synod_api::types::{CopyState, CopyStatus, VolumeSnapshot};
 use synod_attest::date::utc;
+use synod_chain::Wallet;
 use synod_command::output::{plain, told, warn};
 use synod_command::owner::confirmed;
 use synod_command::say;
 use synod_net::application::control::{Action, Request};
 use synod_wire::key::message_digest;
 
-/// An outage of the bucket must not block a repair for longer.
-const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a volume snapshot may take to reach the bucket.
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// The services that have failed, or that have a fault which has not lasted long enough for that.
 fn failing(status: &CopyStatus) -> Vec<String> {
@@ -51,34 +52,65 @@ impl Application<'_> {
         self.save()
     }
 
+    /// Whether the next stop of this copy gives the volume to a new version for the first time.
+    fn needs_snapshot(&mut self, status: &CopyStatus) -> bool {
+        let record = self.record();
+        // The old version may serve again after a restore, without a run of this command.
+        let is_back = status.state == CopyState::Serving
+            && record.served_hash.as_ref() == Some(&status.compose_hash);
+        let is_untouched = is_back
+            || record.has_ever_served && record.upgrade.as_ref().is_none_or(|it| !it.has_run);
+        is_untouched
+            && status.is_mounted
+            && status.compose_hash != self.release.hash.to_string()
+            && self.version == Version::OfFile
+            && self.app.bucket.is_some()
+            && !self.site.options.skips_snapshot
+    }
+
+    fn approver(&self, status: &CopyStatus) -> Result<&Wallet> {
+        let wallet = self.wallet.as_deref();
+        let wallet = wallet.filter(|it| Some(it.address().to_string()) == status.owner);
+        wallet.with_context(|| {
+            format!(
+                "an upgrade begins with a volume snapshot, and this run lacks the approver's key for that. Have the \
+                 approver run `synod app snapshot {}`, and then pass --no-snapshot",
+                self.app.name
+            )
+        })
+    }
+
+    /// Fails if this run could not sign for the snapshot of an upgrade. Call it before anything is paid or changed.
+    pub(super) async fn check_approver(&mut self) -> Result<()> {
+        if !self.record().has_ever_served {
+            return Ok(());
+        }
+        let address = self.address()?;
+        for status in address.statuses().await.values().flatten() {
+            if self.needs_snapshot(status) {
+                self.approver(status)?;
+            }
+        }
+        Ok(())
+    }
+
     /// Takes a volume snapshot on the copy that has the volume, just before that copy stops.
     pub(super) async fn snapshot_before_stop(
         &mut self,
         copy: &str,
         status: &CopyStatus,
     ) -> Result<()> {
-        let record = self.record();
-        // The old version may serve again after a restore, without a run of this command.
-        let is_back = status.state == CopyState::Serving
-            && record.served_hash.as_ref() == Some(&status.compose_hash);
-        let is_untouched = is_back || record.upgrade.as_ref().is_some_and(|it| !it.has_run);
-        let has_changed = status.compose_hash != self.release.hash.to_string();
-        if is_untouched
-            && has_changed
-            && self.version == Version::OfFile
-            && self.app.bucket.is_some()
-        {
-            match self.take_snapshot(&self.address()?, copy, status).await {
-                Ok(it) => {
-                    say!("        took volume snapshot {}", it.number);
-                    self.record().upgrade.get_or_insert_default().snapshot =
-                        Some((it.number, it.time_s));
-                }
-                Err(why) => warn(&format!(
-                    "warning: no volume snapshot was taken before the upgrade: {}",
-                    told(&why)
-                )),
-            }
+        if self.needs_snapshot(status) {
+            let taken = self.take_snapshot(&self.address()?, copy, status).await;
+            let taken = taken.with_context(|| {
+                format!(
+                    "{copy} keeps the old version, because no volume snapshot could be taken. To upgrade without that \
+                     way back, pass --no-snapshot"
+                )
+            })?;
+            say!("        took volume snapshot {}", taken.number);
+            self.record().upgrade.get_or_insert_default().snapshot =
+                Some((taken.number, taken.time_s));
         }
         self.record()
             .upgrade
@@ -93,13 +125,7 @@ impl Application<'_> {
         copy: &str,
         status: &CopyStatus,
     ) -> Result<VolumeSnapshot> {
-        let wallet = self
-            .wallet
-            .as_ref()
-            .filter(|it| Some(it.address().to_string()) == status.owner);
-        let wallet = wallet.context(
-            "this run lacks the approver's key. Run `synod app snapshot` before an upgrade",
-        )?;
+        let wallet = self.approver(status)?;
         let (identity, action) = (address.identity()?, Action::Snapshot);
         let mut request = Request {
             action,
@@ -122,7 +148,7 @@ impl Application<'_> {
             all.find(|it| it.number == number)
                 .context("the volume snapshot is not in the bucket yet")
         };
-        until(SNAPSHOT_TIMEOUT, is_stored).await
+        until(SNAPSHOT_TIMEOUT.min(self.site.options.timeout), is_stored).await
     }
 
     /// Fails with a [`Failure`] if this copy's version does not work. `starts` counts the runs of its guard.

@@ -46,7 +46,9 @@ pub(super) fn check(spec: &Spec, facts: &Facts, rotates: bool, is_rolling: bool)
              updated and restart the CVM first, or set a period in `tcb-grace` that is no shorter than the last (docs/cluster/tcb-updates.md)"
         );
     }
-    if facts.has_data && !facts.restores {
+    if facts.recovers {
+        check_recovery(facts)?;
+    } else if facts.has_data && !facts.restores {
         check_disks(spec, facts, is_rolling)?;
     }
     if is_rolling {
@@ -59,16 +61,40 @@ fn count(facts: &Facts, test: fn(&NodeFacts) -> bool) -> u64 {
     facts.nodes.values().filter(|it| test(it)).count() as u64
 }
 
+fn check_recovery(facts: &Facts) -> Result<()> {
+    ensure!(
+        facts.has_data && !facts.has_leader,
+        "--recover is only for a cluster that has run, and can no longer elect a leader. Repeat the command without it"
+    );
+    ensure!(
+        facts.omitted_logs.is_empty(),
+        "the recovery would leave out {}, which may have the latest log. Put each host that works back into the \
+         file, and declare the other CVMs lost with --absent. To give up their writes, pass --discard-newer-writes",
+        facts.omitted_logs.join(" and ")
+    );
+    ensure!(
+        count(facts, |it| !it.lacks_log) > 0,
+        "no node has a log to continue from. Pass --restore instead of --recover"
+    );
+    Ok(())
+}
+
 fn check_disks(spec: &Spec, facts: &Facts, is_rolling: bool) -> Result<()> {
-    let emptied = count(facts, |it| it.is_replacement).min(if is_rolling { 1 } else { u64::MAX });
+    let replaced = count(facts, |it| it.is_replacement);
+    let emptied = replaced.min(if is_rolling { 1 } else { u64::MAX });
     let members = count(facts, |it| it.is_replacement || it.exists);
     if emptied == 0 {
         return Ok(());
     }
     ensure!(
+        facts.has_leader || 2 * replaced < members,
+        "the cluster has no leader, and too few nodes would keep their disks to elect one. If the other disks are \
+         lost for good, pass --recover. If all are, pass --restore (docs/cluster/recover.md)"
+    );
+    ensure!(
         2 * emptied < members,
         "a node on a new host starts with an empty disk, and too few other nodes would keep the data. Replace one \
-         node at a time, in a cluster of at least three. If all disks are lost, pass --restore"
+         node at a time, in a cluster of at least three"
     );
     let stale = spec.rollback_tolerance().unwrap_or(1);
     ensure!(

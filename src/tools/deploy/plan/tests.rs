@@ -22,6 +22,7 @@ fn deployed() -> (Spec, Facts) {
         has_contract: true,
         has_anchor: true,
         has_data: true,
+        has_leader: true,
         minted: 3,
         founders: 3,
         delay_s: 5,
@@ -97,6 +98,55 @@ fn after_the_loss_of_all_disks_every_node_is_adopted_before_the_first_wait() {
         plan(&spec, &facts, Restarts::AllAtOnce).unwrap(),
         steps.concat()
     );
+}
+
+/// Nodes 2 and 3 have lost their CVMs.
+fn without_most_disks() -> (Spec, Facts) {
+    let (spec, mut facts) = deployed();
+    let lost = NodeFacts {
+        is_replacement: true,
+        lacks_log: true,
+        ..NodeFacts::default()
+    };
+    facts.nodes.extend([(2, lost), (3, lost)]);
+    facts
+        .nodes
+        .entry(1)
+        .and_modify(|it| (it.serves, it.leads) = (false, false));
+    facts.has_leader = false;
+    (spec, facts)
+}
+
+#[test]
+fn a_recovery_needs_consent_and_follows_the_adoption_of_every_node() {
+    let (spec, mut facts) = without_most_disks();
+    for restarts in [Restarts::OneAtATime, Restarts::AllAtOnce] {
+        assert!(refusal(&spec, &facts, restarts).contains("--recover"));
+    }
+    facts.recovers = true;
+    facts.nodes.entry(1).and_modify(|it| it.is_stopped = true);
+    let steps = [
+        &[AwaitDelay, Start(1), Create(2), Create(3)][..],
+        &[1, 2, 3].map(Adopt),
+        &[Recover, Join(1), Join(2), Join(3), Publish],
+    ];
+    assert_eq!(
+        plan(&spec, &facts, Restarts::AllAtOnce).unwrap(),
+        steps.concat()
+    );
+}
+
+#[test]
+fn a_recovery_is_refused_beside_a_leader_or_an_omitted_log_and_without_any_log() {
+    let refused = |change: fn(&mut Facts)| {
+        let (spec, mut facts) = without_most_disks();
+        facts.recovers = true;
+        change(&mut facts);
+        refusal(&spec, &facts, Restarts::AllAtOnce)
+    };
+    assert!(refused(|it| it.has_leader = true).contains("without"));
+    assert!(refused(|it| it.omitted_logs.push("synod-2".to_owned())).contains("synod-2"));
+    assert!(refused(|it| _ = it.nodes.insert(1, it.nodes[&2])).contains("--restore"));
 }
 
 #[test]
