@@ -18,7 +18,7 @@ import threading
 from pathlib import Path
 from typing import Any
 
-SOCKET = "/run/synod/engine.sock"
+SOCKET = "/run/synod/runner-only.sock"
 FILE = Path("/run/synod/compose.yaml")
 HERE = Path(__file__).parent
 CLONE_NEWNET = 0x40000000
