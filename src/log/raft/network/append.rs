@@ -199,6 +199,9 @@ impl<'a> Pipeline<'a> {
             request.entries.truncate(count);
         }
         let (out, to) = (self.out, self.to);
+        // After a restart, openraft names no commit index until a quorum has acknowledged a new entry. A follower with
+        // an empty disk would check old memberships against today's chain, and refuse them (`fencing/inspect.rs`).
+        request.leader_commit = request.leader_commit.or_else(|| out.store.committed());
         let timeout = match count {
             1 => out.entry_timeout(to, used + len),
             _ => out.chunk_timeout(to, used + len),
