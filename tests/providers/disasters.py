@@ -1,11 +1,11 @@
 """A cluster that has lost most of its disks."""
 
+import re
 from unittest.mock import patch
 
-from applications import connected, synod, write_notes
+from applications import connected, holder, synod, write_notes
 from guide import destroy
 from harness.application import ask_notes
-from harness.tools import until
 from rehearsal import Site
 
 
@@ -18,6 +18,7 @@ def most_disks_lost(site: Site) -> None:
     site.refuses("--recover", "--recover")
     with connected("notes"):
         ask_notes("kept")
+    serving = holder(site, "notes")
     nodes = {it.name: it for it in site.fleet.cvms if not it.is_application}
     destroy(site, [nodes[f"synod-{it}"] for it in (1, 2, 3)])
     nodes["synod-4"].power_off()
@@ -33,6 +34,7 @@ def most_disks_lost(site: Site) -> None:
     assert [it.boots for it in site.fleet.cvms if it.is_application] == [1, 1]
     assert "DELETE" not in site.output()
     assert "   2. " not in site.deploy("--plan")
-    synod(site, "check", "--deployment=deploy")
+    (choice,) = re.findall(rf"(?m)^  (\w{{8}})  on {serving.name}", synod(site, "app", "status", "notes", code=1))
+    assert "serves" in synod(site, "app", "approve", "notes", f"--choice={choice}", "--yes")
     with connected("notes"):
-        assert until("the application", ask_notes)["notes"] == ["kept"]
+        assert ask_notes()["notes"] == ["kept"]
