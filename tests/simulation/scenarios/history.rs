@@ -2,6 +2,7 @@
 
 use super::limits::recover;
 use super::passes;
+use super::recovery::restarts;
 use crate::client::Client;
 use crate::faults::power_cycle;
 use crate::scheduler::sleep_ms;
@@ -99,6 +100,8 @@ fn each_recovery_from_the_same_disk_gets_new_revisions() {
                 sleep_ms(1_000).await;
                 let copies = [first, second].map(|it| (it, world.copy_disk(it)));
                 world.power_off(lost);
+                // Both remaining disks go back, so each recovery discards an acknowledged write.
+                world.history.accepts_loss.set(true);
                 recover();
                 for _ in 0..2 {
                     let before = Client::at(first).put("lost", 8, 0).await.unwrap();
@@ -108,6 +111,7 @@ fn each_recovery_from_the_same_disk_gets_new_revisions() {
                     }
                     // The client checks that these writes get higher revisions.
                     world.until_ready().await;
+                    assert_eq!(restarts(world, first).1, 1);
                     let mut watch = Client::anywhere().watch_all(before + 1);
                     assert!(watch.next::<pb::WatchResponse>().await.unwrap().created);
                     assert!(
