@@ -4,18 +4,17 @@ import hashlib
 import json
 import os
 import re
-import shutil
 import subprocess
-import sys
 import tomllib
 from dataclasses import dataclass
 from fnmatch import fnmatchcase
-from functools import cache
 from pathlib import Path
 
 # Variables that change what a stage builds or tests. The seed is left out, because each run has a new one.
 # So is the gate's file of costs, which grows while a suite runs.
 SETTINGS = re.compile(r"SYNOD_(?!TEST_(SEED|COSTS)$|NEEDS_ADVISORIES$)|SIMULAT|FOUNDRY_|CARGO_PROFILE_|.*RUSTFLAGS$")
+# The latest result of each stage. These files are committed, and are an input of no stage.
+RECORDS = ".ci/results"
 TEST_CODE = re.compile(r"(^|/)tests(/|\.rs$)")
 
 
@@ -28,7 +27,7 @@ class Stage:
     is_always_due: bool
     # The hash of each input file, by its path.
     files: dict[str, str]
-    # The hash of all inputs: the files, the command and the environment.
+    # The hash of all inputs: the files, the command and the settings.
     key: str
     # The files' modification times, which also reveal an edit that was undone.
     modified_ns: list[int]
@@ -46,26 +45,26 @@ def file_digest(path: str) -> str:
     return hashlib.sha256(bytes([os.access(path, os.X_OK)]) + Path(path).read_bytes()).hexdigest()
 
 
-@cache
-def toolchain() -> list[str]:
-    return [sys.version, *(output(it, "--version") for it in ("rustc", "cc", "node") if shutil.which(it))]
+def settings() -> str:
+    """Hashes the settings. One that names a file, such as a binary, counts by its content."""
+    found = {name: value for name, value in os.environ.items() if SETTINGS.match(name)}
+    return digest({name: file_digest(it) if os.path.isfile(it) else it for name, it in found.items()})
 
 
-def environment() -> str:
-    """Hashes the toolchain and the settings. A setting that names a file, such as a binary, counts by its content."""
-    settings = {name: value for name, value in os.environ.items() if SETTINGS.match(name)}
-    values = {name: file_digest(it) if os.path.isfile(it) else it for name, it in settings.items()}
-    # Tests are skipped without these recordings, so a pass without them must not count for a clone that has them.
-    folders = [Path(settings.get(f"SYNOD_{it.upper()}", f"../shared/{it}")) for it in ("compat", "tools", "vectors")]
-    recordings = sorted((it.name, it.stat().st_size) for folder in folders for it in folder.rglob("*") if it.is_file())
-    return digest([toolchain(), values, recordings])
+def has_shared() -> bool:
+    """Whether the folders beside the repository are there, without which some tests are skipped."""
+    return all(os.path.isdir(f"../shared/{it}") for it in ("compat", "tools", "vectors"))
+
+
+def has_edits() -> bool:
+    return bool(output("git", "status", "--porcelain", "--", f":!{RECORDS}"))
 
 
 class Tree:
     """The files that git does not ignore, committed or not, and the workspace's crates."""
 
     def __init__(self) -> None:
-        listed = output("git", "ls-files", "-z", "--cached", "--others", "--exclude-standard")
+        listed = output("git", "ls-files", "-z", "--cached", "--others", "--exclude-standard", f":!{RECORDS}")
         self.files = set(filter(os.path.isfile, listed.split("\0")))
         packages = json.loads(output("cargo", "metadata", "--no-deps", "--offline", "--format-version=1"))["packages"]
         self._crates = {it["name"]: it for it in packages}
@@ -114,7 +113,7 @@ def command_text(function: str, functions: dict[str, str]) -> list[str]:
 
 def stages() -> dict[str, Stage]:
     """Returns the stages in the table's order, with their inputs as they are now."""
-    tree, rows, shared = Tree(), table(), environment()
+    tree, rows, shared = Tree(), table(), settings()
     functions = dict(re.findall(r"(?ms)^(\w+) \(\) \n(.*?)^\}$", output(*shell("declare -f"))))
     matches = {rule: tree.matching(rule) for rule in {rule for row in rows for rule in row[2:]}}
     unknown = tree.files.difference(*matches.values())

@@ -46,10 +46,11 @@ def commit() -> None:
 
 class Runner(unittest.TestCase):
     def setUp(self) -> None:
-        self.cache = self.enterContext(tempfile.TemporaryDirectory())
-        os.chdir(self.enterContext(tempfile.TemporaryDirectory()))
+        self.folder = Path(self.enterContext(tempfile.TemporaryDirectory()))
+        (self.folder / "first").mkdir()
+        os.chdir(self.folder / "first")
         self.addCleanup(os.chdir, ROOT)
-        shutil.copytree(ROOT / ".ci", ".ci")
+        shutil.copytree(ROOT / ".ci", ".ci", ignore=shutil.ignore_patterns("results"))
         for name in (".gitignore", "rust-toolchain.toml"):
             shutil.copy(ROOT / name, name)
         Path(".ci/full-stages").write_text(STAGES)
@@ -63,7 +64,7 @@ class Runner(unittest.TestCase):
         commit()
 
     def full(self, *words: str, code: int = 0, **variables: str) -> str:
-        env = os.environ | {"XDG_CACHE_HOME": self.cache, "SYNOD_TEST_SEED": ""} | variables
+        env = os.environ | {"SYNOD_TEST_SEED": ""} | variables
         command = [sys.executable, ".ci/full", *words]
         done = subprocess.run(command, env=env, capture_output=True, text=True, check=False)
         self.assertEqual(done.returncode, code, done.stdout + done.stderr)
@@ -85,6 +86,19 @@ class Runner(unittest.TestCase):
         self.assert_table(self.full(DO_soak="false"), *["passed"] * 5)
         self.assertEqual(self.due(), ["audit"])
         self.assertEqual(self.due(SIMULATION_SEEDS="1"), ALL)
+
+    def test_a_committed_pass_counts_in_a_clone_unless_that_has_more_tests(self) -> None:
+        self.full()
+        commit()
+        inputs.output("git", "clone", "--quiet", ".", "../second")
+        os.chdir("../second")
+        self.assertEqual(self.due(), ["audit"])
+        for name in ("compat", "tools", "vectors"):
+            append(f"../shared/{name}/file")
+        self.assertEqual(self.due(), ALL)
+        self.full()
+        shutil.rmtree("../shared")
+        self.assertEqual(self.due(), ["audit"])
 
     def test_a_skip_is_listed_and_is_no_pass(self) -> None:
         text = self.full("checks", code=1, DO_lint="echo SKIPPED lint: offline; exit 77", DO_audit="exit 77")
