@@ -91,7 +91,9 @@ def commands(it):
     for service in ("web", "job"):
         own, peer = pty.openpty()
         run("stty", "-F", os.ttyname(peer), "rows", 31, "cols", 97)
-        script = 'echo ready; read line; echo "got $line"; stty size; exit 5'
+        # Docker's client may set the terminal's size only after the command has started.
+        sized = 'for it in $(seq 100); do stty size 2>&1 | grep -qx "31 97" && break; sleep 0.1; done'
+        script = f'{sized}; echo ready; read line; echo "got $line"; stty size; exit 5'
         command = it.command("app", "exec", NAME, service, "--", "sh", "-c", script)
         with subprocess.Popen(command, stdin=peer, stdout=peer, stderr=peer) as process:
             os.close(peer)
