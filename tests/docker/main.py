@@ -42,6 +42,8 @@ INVASIVE = {
     "held": "whole.held",
     "observer": "observer.faults",
     "paused": "observer.paused",
+    "time-applications": "timings.applications",
+    "time-commands": "timings.commands",
     "examples": "apps.both",
     "redis": "apps.redis",
     "laptop": "laptop.cluster",
