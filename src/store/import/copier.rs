@@ -190,11 +190,15 @@ impl<'a> Copier<'a> {
 
     /// Returns `false` if a client has written to etcd meanwhile.
     async fn prepare_switch(&mut self) -> Result<bool> {
-        sleep(QUIET).await;
+        // The clients are down by now, so the comparison runs during the quiet time.
+        let quiet = sleep(QUIET);
+        sleep(POLL_INTERVAL).await;
         if self.source.is_written_after(self.revision).await? {
+            quiet.await;
             return Ok(false);
         }
         let leases_in_use = self.compare().await?;
+        quiet.await;
         self.copy_leases(leases_in_use).await?;
         self.users.copy(&mut self.target).await?;
         Ok(!self.source.is_written_after(self.revision).await?)
