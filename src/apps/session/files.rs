@@ -40,7 +40,7 @@ pub struct Place {
 /// Where received files are stored.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Storage {
-    /// Each file is synced before it gets its name.
+    /// A file that replaces another is synced before it gets its name. The others are synced together at the end.
     Disk,
     /// A volume keeps the order of writes itself. Each new entry gets the owner of its folder, so that the service can
     /// change it.
@@ -119,7 +119,12 @@ impl Place {
             storage,
             progress,
         };
-        receiver.entry(first, self.folder.as_fd(), &self.name, 0)
+        let is_folder = matches!(first, Frame::Folder(_));
+        receiver.entry(first, self.folder.as_fd(), &self.name, 0)?;
+        if is_folder && storage == Storage::Disk {
+            fs::syncfs(fs::openat(&self.folder, &self.name, READ, Mode::empty())?)?;
+        }
+        Ok(())
     }
 }
 
@@ -220,7 +225,13 @@ impl Receiver<'_, '_> {
                 "{} is a mount, so it cannot be replaced. Change it on your machine and deploy, or use `synod app exec`",
                 name.display()
             ),
-            Frame::File(metadata) => self.file(folder, &draft, &metadata),
+            Frame::File(metadata) => self.file(folder, &draft, &metadata).and_then(|file| {
+                let is_new = || fs::statat(folder, name, AtFlags::SYMLINK_NOFOLLOW).is_err();
+                if self.storage == Storage::Disk && (depth == 0 || !is_new()) {
+                    file.sync_all()?;
+                }
+                Ok(())
+            }),
             Frame::Link(_, target) => Ok(fs::symlinkat(target, folder, &draft)?),
             _ => bail!("an unexpected message is in the copy"),
         };
@@ -277,7 +288,7 @@ impl Receiver<'_, '_> {
         }
     }
 
-    fn file(&mut self, folder: BorrowedFd<'_>, name: &OsStr, metadata: &Metadata) -> Result<()> {
+    fn file(&mut self, folder: BorrowedFd<'_>, name: &OsStr, metadata: &Metadata) -> Result<File> {
         let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
         let mode = Mode::from_raw_mode(metadata.mode & PERMISSIONS);
         let file = File::from(fs::openat(folder, name, flags, mode)?);
@@ -292,6 +303,7 @@ impl Receiver<'_, '_> {
                 _ => bail!("an unexpected message is in the copy"),
             }
         }
+        drop(writer);
         let time = Timespec {
             tv_sec: metadata.modified_s,
             tv_nsec: 0,
@@ -301,10 +313,7 @@ impl Receiver<'_, '_> {
             last_modification: time,
         };
         fs::futimens(&file, &times)?;
-        if self.storage == Storage::Disk {
-            file.sync_all()?;
-        }
-        Ok(())
+        Ok(file)
     }
 }
 

@@ -20,7 +20,7 @@ use synod_net::application::Error;
 use synod_net::application::control::{Action, Request};
 use synod_wire::key::{message_digest, signer as recover};
 
-const POLL: Duration = Duration::from_millis(500);
+const POLL: Duration = Duration::from_millis(100);
 
 pub(super) fn commands() -> [Command; 3] {
     let source = Arg::new("source")
