@@ -152,13 +152,16 @@ def peak_mib(it, copy):
 
 
 def large_copy(folder: Path):
-    """A copy of 1 GiB in and out needs little memory."""
+    """A copy of 1 GiB in and out needs little more memory than a service that writes a large file itself."""
     with simulated.deployment(folder, PYTHON, copies=1) as it:
         deploy(it, "full")
         copy, block = it.copy_that_is("serving"), os.urandom(1 << 20)
         with (folder / "in").open("wb") as file:
             file.writelines(block for _ in range(1024))
+        idle = peak_mib(it, copy)
+        app(it, "exec", "web", "--", "dd", "if=/dev/urandom", "of=/data/own", "bs=1M", "count=256")
         usual = peak_mib(it, copy)
+        report(f"guard has {idle} MiB when idle, and {usual} MiB while a service writes")
         for paths in (["in", "web:/data/large"], ["web:/data/large", "out"]):
             began, process = time.monotonic(), subprocess.Popen(it.command("app", "cp", NAME, *paths))
             _, status, usage = os.wait4(process.pid, 0)
