@@ -223,6 +223,26 @@ def wrong_bucket(site: Site) -> None:
             assert [it.boots for it in copies(site, "notes")] == [2, 2]
 
 
+def conflicting_files(site: Site) -> None:
+    """An upgrade fails if its files would overwrite what a service has written."""
+
+    def send(text: str) -> None:
+        Path("data/notes").write_text(text)
+
+    site.applications["notes"] = write_notes(site) | {"hosts": [1, 2]}
+    file = NOTES.replace('"data:/data"', '"./data:/data"').replace("volumes:\n  data:\n", "")
+    Path("notes.yaml").write_text(file)
+    Path("data").mkdir()
+    send("first\n")
+    site.deploy()
+    with connected("notes"):
+        assert ask_notes("written")["notes"] == ["first", "written"]
+        send("second\n")
+        assert "were not applied" in site.deploy(code=1)
+        site.deploy("--revert=notes")
+        assert ask_notes()["notes"] == ["first", "written"]
+
+
 def absent_cvms(site: Site) -> None:
     """`--absent` gives up only a CVM that is gone."""
     site.applications["notes"] = write_notes(site) | {"hosts": [1, 2]}

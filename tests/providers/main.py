@@ -63,6 +63,7 @@ TABLE: list[tuple[Callable[[Site], None], list[str], dict[str, int]]] = [
     (applications.placement, ["dstack"], {}),
     (applications.merged_files, ["dstack"], {}),
     (applications.wrong_bucket, ["dstack"], {}),
+    (applications.conflicting_files, ["dstack"], {}),
     (applications.absent_cvms, ["dstack"], {}),
     (applications.commands, ["dstack"], {}),
     (applications.team, BOTH, {}),

@@ -92,6 +92,8 @@ pub struct ServiceOutcomes {
     pub undecided: Vec<String>,
     /// They publish a port that has been out of service for long, while no other port works.
     pub unreachable: Vec<String>,
+    /// The Docker volumes that lack the owner's changes to their files, because those would overwrite a service's writes.
+    pub conflicts: Vec<String>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -46,7 +46,9 @@ pub(super) fn unpack(files: &Files, folder: &Path) -> Result<()> {
 }
 
 /// Copies the owner's files into the volumes that have any. `dir` is guard's mount, and `new` names the empty volumes.
-pub(super) fn deliver(files: &Files, dir: &Path, new: &BTreeSet<String>) -> Result<()> {
+/// Returns the volumes that keep their files because of a conflict.
+pub(super) fn deliver(files: &Files, dir: &Path, new: &BTreeSet<String>) -> Result<Vec<String>> {
+    let mut conflicts = Vec::new();
     for (name, item) in &files.0 {
         let Some(volume) = name.strip_prefix(files::VOLUME) else {
             continue;
@@ -59,9 +61,10 @@ pub(super) fn deliver(files: &Files, dir: &Path, new: &BTreeSet<String>) -> Resu
                 "the volume {volume} keeps its files, because a service has changed one that the owner has changed too. \
                  To use the owner's, mount them with :ro, or give the volume's copy the same content"
             );
+            conflicts.push(volume.to_owned());
         }
     }
-    Ok(())
+    Ok(conflicts)
 }
 
 /// The mounts of the files and folders that services get from within a volume. Dropping it unmounts them.

@@ -80,7 +80,7 @@ impl Outcomes {
         ServiceOutcomes {
             failed: Vec::from_iter(failed),
             undecided: Vec::from_iter(undecided),
-            unreachable: Vec::new(),
+            ..ServiceOutcomes::default()
         }
     }
 }

@@ -64,7 +64,7 @@ pub(super) async fn run(
         }
     };
     Report::starting(STARTING).publish()?;
-    let unfinished = lay_out(application, &folders)?;
+    let (unfinished, conflicts) = lay_out(application, &folders)?;
     let _parts = files::Parts::mount(application, Path::new(DIR))?;
     let sessions = Sessions::new(application, compose, &folders);
     let serve = async {
@@ -73,7 +73,7 @@ pub(super) async fn run(
             create(application, compose, &folders, &sessions, unfinished).await?;
         }
         sessions.set_ready();
-        supervise(application, compose, &folders).await
+        supervise(application, compose, &folders, &conflicts).await
     };
     let result = tokio::select! {
         ended = engine.during(serve) => ended?.map(|never| match never {}),
@@ -123,18 +123,21 @@ async fn wind_down(
     result
 }
 
-/// Returns the volumes that are new.
-fn lay_out(application: &Application, folders: &Folders) -> Result<BTreeSet<String>> {
+/// Returns the volumes that are new, and those in which the owner's files conflict with a service's writes.
+fn lay_out(
+    application: &Application,
+    folders: &Folders,
+) -> Result<(BTreeSet<String>, Vec<String>)> {
     for name in application.volumes_with(Storage::Local) {
         std::fs::create_dir_all(Path::new(LOCAL).join(name))?;
     }
     let protected = [Storage::Write, Storage::Fsync].map(|it| application.volumes_with(it));
     let unfinished = folders.create(protected.into_iter().flatten())?;
-    files::deliver(&files::receive(application)?, Path::new(DIR), &unfinished)?;
+    let conflicts = files::deliver(&files::receive(application)?, Path::new(DIR), &unfinished)?;
     for database in &application.databases {
         folders.remove_lock_files(&database.volume, database.preset.lock_files)?;
     }
-    Ok(unfinished)
+    Ok((unfinished, conflicts))
 }
 
 async fn write_file(
@@ -257,6 +260,7 @@ async fn supervise(
     application: &Application,
     compose: &Compose,
     folders: &Folders,
+    conflicts: &[String],
 ) -> Result<Infallible> {
     let dependencies = Dependencies::read(&application.file);
     let (mut starts, mut starting) = (Starts::new(&dependencies), JoinSet::new());
@@ -286,7 +290,7 @@ async fn supervise(
         let answer = timeout(READ_TIMEOUT, &mut read).await;
         late_read = answer.is_err().then_some(read);
         let containers = containers.as_deref();
-        let report = watch.observe(&Observation {
+        let mut report = watch.observe(&Observation {
             now,
             containers,
             postmasters: answer.ok().and_then(Result::ok).unwrap_or_default(),
@@ -294,6 +298,7 @@ async fn supervise(
                 .run(&application.ports, containers.unwrap_or_default())
                 .await,
         });
+        report.services.conflicts = conflicts.to_vec();
         report.publish()?;
         if starting.is_empty() && shows_output(application) {
             logs.resume(compose, now)?;

@@ -62,6 +62,17 @@ impl Failure {
         })
     }
 
+    /// The failure of a new version that runs on the files of an earlier one.
+    pub(super) fn of_conflicts(copy: &str, status: &CopyStatus) -> Option<Self> {
+        let volumes = &status.services.conflicts;
+        let reason = format!(
+            "your changes to the files of {} were not applied, because they would overwrite what a service has \
+             written. Undo them, or mount those files with :ro (docs/applications/files.md)",
+            volumes.join(" and ")
+        );
+        (!volumes.is_empty()).then(|| Self::of_guard(copy, reason))
+    }
+
     /// A failure whose cause is in guard's own log.
     pub(super) fn of_guard(copy: &str, reason: String) -> Self {
         Self {
@@ -138,4 +149,13 @@ fn only_an_upgrade_is_failed_by_a_side_service_and_only_by_one_that_worked() {
             fails
         );
     }
+}
+
+#[test]
+fn files_that_were_not_applied_fail_a_version() {
+    let mut status = CopyStatus::default();
+    assert!(Failure::of_conflicts("a", &status).is_none());
+    status.services.conflicts.push("web-conf".to_owned());
+    let failure = Failure::of_conflicts("a", &status).unwrap();
+    assert!(failure.to_string().contains("web-conf"), "{failure}");
 }

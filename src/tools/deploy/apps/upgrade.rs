@@ -169,6 +169,9 @@ impl Application<'_> {
             self.save()?;
         }
         let failure = Failure::of(copy, status, self.record().upgrade.as_ref(), starts);
+        // A conflict must not block the way back, on which a service may have changed the failed version's files.
+        let is_upgrade = self.record().upgrade.is_some() && self.version == Version::OfFile;
+        let failure = failure.or(Failure::of_conflicts(copy, status).filter(|_| is_upgrade));
         failure.map_or(Ok(()), |it| Err(it.into()))
     }
 
