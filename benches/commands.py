@@ -1,6 +1,7 @@
 #!/usr/bin/env python3
 """Times the commands that people type, on a small and a large store, beside etcdctl where it has such a command."""
 
+import argparse
 import base64
 import contextlib
 import json
@@ -119,6 +120,7 @@ def store(count: int) -> None:
 
 
 def main() -> None:
+    argparse.ArgumentParser(description=__doc__).parse_args()
     say("| milliseconds | Synod | etcdctl |\n|---|--:|--:|")
     row("A piped `increment`", piped_line_ms(["increment"]))
     row("A piped trade", piped_line_ms(["sell 2 0.01", "buy 2 0.01"]))

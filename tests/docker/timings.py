@@ -97,7 +97,8 @@ def commands(folder: Path) -> None:
     """The owner's commands beside those of Docker, on one copy and one node."""
     with simulated.deployment(folder, PYTHON, copies=1) as it:
         it.write({"compose.yaml": SERVICES.replace("PORTS", '    ports: ["8000:8000"]') + SETTINGS})
-        it.write({"plain.yaml": SERVICES.replace("PORTS", ""), "small": "x" * 1000, "ours/.keep": "", "plain/.keep": ""})
+        it.write({"plain.yaml": SERVICES.replace("PORTS", "")})
+        it.write({"small": "x" * 1000, "ours/.keep": "", "plain/.keep": ""})
         it.write({f"many/{number}": os.urandom(2000).hex() for number in range(SMALL_FILES)})
         (folder / "large").write_bytes(os.urandom(LARGE_MIB << 20))
         it.deploy()
