@@ -201,7 +201,9 @@ impl<'a> Pipeline<'a> {
         let (out, to) = (self.out, self.to);
         // After a restart, openraft names no commit index until a quorum has acknowledged a new entry. A follower with
         // an empty disk would check old memberships against today's chain, and refuse them (`fencing/inspect.rs`).
-        request.leader_commit = request.leader_commit.or_else(|| out.store.committed());
+        request.leader_commit = request
+            .leader_commit
+            .or_else(|| out.commit_in(request.vote));
         let timeout = match count {
             1 => out.entry_timeout(to, used + len),
             _ => out.chunk_timeout(to, used + len),
@@ -259,6 +261,14 @@ fn unexpected(from: Token) -> CallError {
 }
 
 impl Outbound {
+    /// The stored commit index, unless this node has left the Raft term of `vote`. A stream outlives its leadership
+    /// until its replies arrive, and a successor's commit index would commit entries that the successor has replaced.
+    fn commit_in(&self, vote: Vote) -> Option<LogId> {
+        // A successor's vote is stored before its commit index, so the vote is read last.
+        let committed = self.store.committed();
+        committed.filter(|_| self.store.vote().is_some_and(|it| it.term == vote.term))
+    }
+
     /// openraft waits for one heartbeat's reply before it sends the next. A copy therefore leaves at every interval
     /// until a reply arrives: it renews a distant follower's lease, and makes TCP detect a loss early. Every copy
     /// leaves after openraft asked for the heartbeat, so any reply confirms the leader for a linearizable read.
