@@ -292,6 +292,11 @@ impl Cluster {
             self.leadership.on_new_term();
             election.candidate.reset(view);
         }
+        for member in &chain.members {
+            if view.member(member.token).map(|it| it.session) != Some(member.session) {
+                election.winner.on_new_session(view, member.token);
+            }
+        }
         election.voter.on_contract_term(chain.term);
         view.on_chain(chain);
         self.end_outdated_window();

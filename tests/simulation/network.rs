@@ -30,6 +30,8 @@ pub struct Network {
     pub cuts: RefCell<BTreeSet<(Token, Token)>>,
     /// These nodes reject the requests of a repair as malformed, as release 0.4.0 does.
     pub older_releases: RefCell<BTreeSet<Token>>,
+    /// While this is `Some`, it gets a copy of each datagram, which a scenario can replay.
+    pub captured: RefCell<Option<Vec<Authentic<Message>>>>,
     /// When the last message of each link arrives.
     arrivals: RefCell<BTreeMap<(Token, Token), u64>>,
 }
@@ -59,6 +61,9 @@ impl Network {
     }
 
     pub fn send_datagram(&self, to: Rc<Replica>, frame: Authentic<Message>) {
+        if let Some(captured) = &mut *self.captured.borrow_mut() {
+            captured.push(frame.clone());
+        }
         if let Some(ms) = self
             .delay(frame.from(), to.peer.token)
             .filter(|_| !chance(self.loss_percent.get()))

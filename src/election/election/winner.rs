@@ -20,6 +20,8 @@ struct Candidacy {
     /// The Raft votes that the last certificate needs in that case.
     required_votes: BTreeSet<Token>,
     has_certificate: bool,
+    /// The required voters that have had a new session since then.
+    restarted_voters: BTreeSet<Token>,
 }
 
 #[derive(Default)]
@@ -49,9 +51,14 @@ impl Winner {
         } else if !cx.leadership.leads_raft(cx.view) {
             out.push(Effect::Seek);
         } else {
+            let mut voted_muted = self.recovering_voters.clone();
+            let candidacy = self.candidacies.get(&term);
+            if let Some(it) = candidacy.filter(|_| self.must_rule_out_loss(cx, term)) {
+                voted_muted.extend(&it.restarted_voters);
+            }
             out.push(Effect::StartTerm {
                 term,
-                voted_muted: self.recovering_voters.iter().copied().collect(),
+                voted_muted: voted_muted.into_iter().collect(),
                 recovered: self.consenting_voters.clone(),
             });
         }
@@ -128,6 +135,7 @@ impl Winner {
     pub(crate) fn on_certificate(&mut self, term: Term, votes: &Votes, required: BTreeSet<Token>) {
         let candidacy = self.candidacy(term);
         (candidacy.required_votes, candidacy.has_certificate) = (required, true);
+        candidacy.restarted_voters.clear();
         let signers = |voice| votes.keys().copied().filter(move |it| votes[it] == voice);
         self.consenting_voters = signers(Voice::Owner).collect();
         self.recovering_voters = [Voice::Disk, Voice::Damaged, Voice::Owner]
@@ -141,6 +149,18 @@ impl Winner {
         self.candidacies
             .values_mut()
             .for_each(|it| it.has_certificate = false);
+    }
+
+    /// Makes each candidacy that relies on this voter require every voter. The new session may have a stale disk, and
+    /// can sign a cold start's ballot before a withheld or reorganised election is mined.
+    pub(crate) fn on_new_session(&mut self, view: &View, token: Token) {
+        for it in self.candidacies.values_mut() {
+            if it.required_votes.contains(&token) {
+                it.required_votes.extend(view.raft_voters());
+                it.restarted_voters.insert(token);
+                it.has_certificate = false;
+            }
+        }
     }
 
     /// A recording says nothing about rollbacks, so this decides which Raft votes its winner needs if it has also asked

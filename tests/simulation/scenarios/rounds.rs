@@ -4,9 +4,12 @@ use super::recovery::restarts;
 use super::{longest_pause_ms, passes};
 use crate::client::Client;
 use crate::faults::power_cycle;
+use crate::replica::Input;
 use crate::scheduler::{now_ms, sleep_ms};
 use crate::world::{Config, World};
-use synod_wire::Token;
+use synod_election::{Notice, Settings};
+use synod_wire::message::Cold;
+use synod_wire::{Authentic, Message, Token};
 
 /// Returns the time until `successor` has committed a write as the leader.
 async fn takeover_ms(world: &World, successor: u64) -> u64 {
@@ -198,6 +201,83 @@ fn a_recording_after_a_failed_cold_start_needs_no_vote_of_a_recovering_node() {
         assert!(pause_ms < 1_000, "{pause_ms} ms");
         assert!(world.has_caught_up(Token(3)));
         assert_eq!(restarts(world, Token(2)), (0, 0));
+        world.verify().await;
+    });
+}
+
+/// Node 3 asks for a cold start's ballots in vain, and then leads on. Returns its last heartbeat and request before that.
+async fn capture_a_cold_request(world: &World) -> [Authentic<Message>; 2] {
+    world.network.captured.replace(Some(Vec::new()));
+    let absent = world.process(Token(2));
+    tokio::join!(absent.pause(8_000), power_cycle(world, &[Token(1)], 100));
+    let mut frames = world.network.captured.take().unwrap();
+    frames.retain(|it| it.from() == Token(3));
+    world.until_window_opens().await;
+    let kinds: [fn(&Message) -> bool; 2] = [
+        |it| matches!(it, Message::Heartbeat(_)),
+        |it| matches!(it, Message::BallotRequest { cold_start, .. } if *cold_start == Cold::Yes),
+    ];
+    kinds.map(|is| frames.iter().rfind(|it| is(it.value())).unwrap().clone())
+}
+
+/// Stands for a withheld transaction that records node 3 with the ballots of nodes 2 and 3.
+async fn record_node_3(world: &World) {
+    let mut contract = world.chain.mine().await;
+    contract.mine(now_ms());
+    contract.view.term.0 += 1;
+    contract.view.elected_block = contract.view.block.number;
+    let term = contract.view.term;
+    contract.elections.insert(term, Token(3));
+}
+
+/// Node 3 lacks a round's write, and is recorded while node 1 is up to date. It misses a reorganisation, in which node 1
+/// restarts from an old disk and signs a replayed request, and after which the recording is mined again.
+#[test]
+#[ignore = ".ci/full soak"]
+fn a_recorded_winner_does_not_take_a_restarted_voter_for_an_up_to_date_one() {
+    let config = Config {
+        confirmations: 12,
+        timing: Settings {
+            ballot_ttl_s: 60,
+            ..Config::shipped().timing
+        },
+        ..Config::shipped()
+    };
+    passes(config, async |world| {
+        world.until_window_opens().await;
+        world.chain.without_gas.replace(world.tokens());
+        let stale = world.copy_disk(Token(1));
+        let frames = capture_a_cold_request(world).await;
+        world.network.isolate(&[Token(3)]);
+        takeover_ms(world, 2).await;
+        world.network.isolate(&[Token(2)]);
+        let (before, cuts) = (world.chain.view(), &world.network.cuts);
+        cuts.borrow_mut().remove(&(Token(1), Token(3)));
+        sleep_ms(3_000).await;
+        record_node_3(world).await;
+        sleep_ms(2_000).await;
+
+        let winner = world.replica(Token(3)).unwrap();
+        winner.set_blind(true);
+        world.power_off(Token(1));
+        world.chain.reorganise_to(before);
+        world.start(Token(1), stale);
+        for frame in frames.iter().cycle().take(200) {
+            sleep_ms(50).await;
+            if let Some(voter) = world.replica(Token(1)) {
+                voter.tell(Input::Frame(Box::new(frame.clone())));
+            }
+        }
+        record_node_3(world).await;
+        sleep_ms(1_000).await;
+        let voter = world.replica(Token(1)).unwrap();
+        let has_signed = Notice::ColdStart(world.chain.view().term);
+        assert!(voter.machine.state().notices.contains(&has_signed));
+        cuts.borrow_mut().remove(&(Token(3), Token(1)));
+        winner.set_blind(false);
+        assert!(longest_pause_ms(Token(3), 8_000).await > 7_000);
+        world.network.heal();
+        world.chain.without_gas.take();
         world.verify().await;
     });
 }
