@@ -35,19 +35,35 @@ impl Forecast<'_> {
         self.view.is_reachable(token) && self.view.position_of(token) <= log
     }
 
+    /// Whether this peer acts in a later term than a majority of the seats, as after a false view of the chain. It signs
+    /// no ballot of theirs, and rejects their winner.
+    fn is_ahead_of_majority(self, token: Token) -> bool {
+        let view = self.view;
+        let term_of = |it| view.peers.heartbeat(it).map(|beat| beat.term);
+        let is_ahead = |it| term_of(it) > Some(view.seen_term());
+        is_ahead(token) && majority(&view.seats(), |it| view.is_present(it) && !is_ahead(it))
+    }
+
     /// Whether a quorum needs a recovering node: that of the seats, or Raft's, which may count unseated voters.
     pub(crate) fn needs_recovering_voters(self) -> bool {
-        let best = self.best_log(|token| self.is_ready(token));
-        let votes = |token| self.has_raft_vote(token) && self.could_vote_for(token, best);
-        !majority(&self.view.seats(), |token| self.is_ready(token))
+        let signs = |token| self.is_ready(token) && !self.is_ahead_of_majority(token);
+        let best = self.best_log(signs);
+        let votes = |it| {
+            self.has_raft_vote(it)
+                && self.could_vote_for(it, best)
+                && !self.is_ahead_of_majority(it)
+        };
+        !majority(&self.view.seats(), signs)
             || self.anyone_could_win() && !self.view.raft_majority(votes)
     }
 
-    /// Whether waiting could make a cold start unnecessary or safer: an absent voter may return, or the contract's
-    /// leader may go on.
+    /// Whether waiting could make a cold start unnecessary or safer: an absent voter may return, a voter in a later
+    /// term may agree with the others again, or the contract's leader may go on.
     pub(crate) fn could_improve(self) -> bool {
         let view = self.view;
-        let may_return = |it| !view.is_present(it) && !view.peers.has_exited(it);
+        let may_return = |it| {
+            !view.is_present(it) && !view.peers.has_exited(it) || self.is_ahead_of_majority(it)
+        };
         let may_lead = |it| view.is_elected(it) && self.is_ready(it);
         view.all_voters().into_iter().any(may_return)
             || view.leader().is_some_and(may_lead)

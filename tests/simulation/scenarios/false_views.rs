@@ -62,3 +62,43 @@ fn voters_that_all_acted_in_a_false_term_serve_again() {
         assert_eq!(restarts(world, world.leader()).1, 0);
     });
 }
+
+fn four_on_chain() -> Config {
+    Config {
+        nodes: 4,
+        fast_elections: false,
+        ..shipped()
+    }
+}
+
+/// The misled leader is up to date, but signs no ballot for the chain's next term.
+#[test]
+#[ignore = ".ci/full soak"]
+fn three_of_four_start_cold_beside_a_voter_in_a_false_term() {
+    passes(four_on_chain(), async |world| {
+        let nodes = world.by_role();
+        mislead(world, nodes[0]);
+        power_cycle(world, &[nodes[1]], 0).await;
+        let pause_ms = longest_pause_ms(nodes[2], 20_000).await;
+        assert!(pause_ms < 15_000, "{pause_ms} ms");
+        assert_eq!(restarts(world, nodes[2]), (1, 0));
+        world.chain.false_views.take();
+        world.verify().await;
+    });
+}
+
+#[test]
+#[ignore = ".ci/full soak"]
+fn three_of_four_start_cold_beside_a_voter_without_the_chain() {
+    passes(four_on_chain(), async |world| {
+        let nodes = world.by_role();
+        let blind = world.replica(nodes[1]).unwrap();
+        blind.set_blind(true);
+        power_cycle(world, &[nodes[0]], 0).await;
+        let pause_ms = longest_pause_ms(nodes[2], 20_000).await;
+        assert!(pause_ms < 15_000, "{pause_ms} ms");
+        assert_eq!(restarts(world, nodes[2]), (1, 0));
+        blind.set_blind(false);
+        world.verify().await;
+    });
+}
