@@ -29,7 +29,7 @@ PORTS
 volumes:
   data:
 """
-SETTINGS = f"x-synod: {{ owner-access: full, owner-key: '{simulated.OWNER}' }}\n"
+SETTINGS = f"x-synod: {{ tls: [8000], owner-access: full, owner-key: '{simulated.OWNER}' }}\n"
 PLAIN = "timings-web-1"
 LARGE_MIB = 256
 SMALL_FILES = 2_000
@@ -80,13 +80,13 @@ def compare(it: simulated.Deployment) -> None:
         copies = app("cp", f"web:/data/{name}", "ours"), docker("cp", f"{PLAIN}:/data/{name}", "plain")
         row(f"`app cp` out, {size}", runs, *copies)
     (network,) = inspect(PLAIN)["NetworkSettings"]["Networks"].values()
-    for port, kind in ((8000, "published"), (8001, "private")):
+    for port, kind in ((8000, "a port under `tls`"), (8001, "an unpublished port")):
         own = free_ports(1)
         with running(it.command("connect", NAME, f"--port={port}", f"--listen={own}"), stdout=subprocess.DEVNULL):
             eventually("the port answers", partial(fetch, "127.0.0.1", own))
             for path, runs, size in (("/small", 21, "1 kB"), ("/large", 1, "256 MiB")):
                 ends = ("127.0.0.1", own), (network["IPAddress"], port)
-                row(f"`connect` to a {kind} port, {size}", runs, *(partial(download, *end, path) for end in ends))
+                row(f"`connect` to {kind}, {size}", runs, *(partial(download, *end, path) for end in ends))
     row("`app snapshot`", 1, app("snapshot", "--yes"))
     row("`app snapshots`", 5, app("snapshots"))
     number = it.status()[it.copy_that_is("serving")]["snapshots"][-1]["number"]
