@@ -107,7 +107,7 @@ pub fn hash_of_secret(path: &Path) -> Result<String> {
     let secret = read_or_create(path)?;
     if is_new {
         synod_command::output::warn(&format!(
-            "Wrote a new secret to {}. Keep it private, and pass it to dstack as {}.",
+            "Wrote a new secret to {}. Keep it private. Each copy needs it in the variable {}.",
             path.display(),
             synod_attest::variables::SECRET_VARIABLE
         ));

@@ -88,8 +88,14 @@ impl Containers {
     /// Keeps the volumes, which are the VM's disk.
     pub(super) async fn stop(mut self) {
         if let Some(mut up) = self.up.take() {
+            // A VM whose folder is deleted has lost power, so guard gets no time for a last commit.
+            let words: &[&str] = if self.dir.exists() {
+                &["down"]
+            } else {
+                &["down", "--timeout=0"]
+            };
             // If Docker is gone, so are the containers.
-            let _ = compose(&self.dir, &["down"]).output().await;
+            let _ = compose(&self.dir, words).output().await;
             let _ = up.kill().await;
         }
     }

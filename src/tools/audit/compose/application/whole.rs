@@ -55,7 +55,8 @@ pub(super) fn check(file: &Yaml, client: &Client, review: &mut Review) -> bool {
     review.extend(&application.findings);
     let is_large = |it: &&Database| it.preset.has_fragile_first_start && !client.has("bucket");
     if let Some(database) = application.databases.iter().find(is_large) {
-        let why = "a new database does not fit in the default quota. Pass --bucket, or have the quota raised to 256 MiB";
+        let why =
+            "without a bucket, a new database needs a quota of 256 MiB, which is above the default";
         review.warn(&database.service, why);
     }
     summarise_services(&application, review);
@@ -234,7 +235,7 @@ fn summarise_commits(application: &Application, mode: CommitMode, review: &mut R
             None => "NOT PROTECTED",
             Some(Waits::Call) => "each change waits",
             Some(Waits::Output) => "output waits for each change",
-            Some(Waits::Nothing) => "only syncs count",
+            Some(Waits::Nothing) => "output waits only for syncs",
         };
         review.say("volume", format!("{name}: {text}{preset}"));
         let is_listed = application.settings.volumes.get(name) == Some(&Storage::Fsync);
