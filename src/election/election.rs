@@ -11,8 +11,8 @@ pub(crate) mod unseated_voters;
 pub(crate) mod voter;
 mod winner;
 
-use crate::{events::Outbox, leadership::TermRole, recovery::Context};
-use synod_wire::Certificate;
+use crate::{events::Outbox, leadership::TermRole, recovery::Context, view::View};
+use synod_wire::{Certificate, Token};
 
 #[derive(Default)]
 pub(crate) struct Election {
@@ -53,6 +53,15 @@ impl Election {
         let tally = self.candidate.advance(cx, out)?;
         let has_asked = tally.request_ballots(cx, &mut self.winner, out);
         has_asked.then(|| tally.certify(cx, &mut self.winner))?
+    }
+
+    /// Stops counting on this member's earlier session, because the new one may have a stale disk.
+    pub(crate) fn on_new_session(&mut self, view: &View, token: Token) {
+        self.winner.on_new_session(view, token);
+        let tally = self.candidate.tally();
+        if tally.is_some_and(|it| it.has_vote_of(token)) {
+            self.candidate.reset(view);
+        }
     }
 
     /// Returns this node's certificate if the ballot completes it.

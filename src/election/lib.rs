@@ -294,7 +294,7 @@ impl Cluster {
         }
         for member in &chain.members {
             if view.member(member.token).map(|it| it.session) != Some(member.session) {
-                election.winner.on_new_session(view, member.token);
+                election.on_new_session(view, member.token);
             }
         }
         election.voter.on_contract_term(chain.term);

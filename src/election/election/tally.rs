@@ -8,7 +8,7 @@ use crate::recovery::voting_after_restart::{disk_voice, may_stand};
 use crate::recovery::{Context, term_mark};
 use crate::view::View;
 use synod_wire::message::{BallotRefusal, Cold, Voice};
-use synod_wire::{Ballot, Certificate, Term, ballot::SignedBallot};
+use synod_wire::{Ballot, Certificate, Term, Token, ballot::SignedBallot};
 
 /// Missing ballots are requested this often, because frames get lost.
 const RETRY_MS: u64 = 150;
@@ -57,6 +57,10 @@ impl Tally {
 
     pub(crate) fn ballot(&self) -> Ballot {
         self.ballot
+    }
+
+    pub(crate) fn has_vote_of(&self, token: Token) -> bool {
+        self.votes.contains_key(&token)
     }
 
     pub(crate) fn is_due(&self, view: &View) -> bool {

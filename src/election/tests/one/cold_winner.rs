@@ -4,7 +4,7 @@ use crate::{elected, identity, key, reported};
 use std::collections::BTreeSet;
 use synod_election::{Cluster, Effect, Event, Mute, RaftStatus, Settings};
 use synod_wire::message::{Heartbeat, Role, Voice};
-use synod_wire::{Anchor, ChainView, LogPosition, Message, Term, Token};
+use synod_wire::{Anchor, ChainView, LogPosition, Message, SessionKey, Term, Token};
 
 const ME: Token = Token(5);
 const TERM: Term = Term(4);
@@ -19,27 +19,38 @@ fn view(term: Term) -> ChainView {
     elected(ME, term.0, term.0, &all)
 }
 
+fn vacancy() -> ChainView {
+    let mut vacant = view(Term(TERM.0 - 1));
+    vacant.leader = None;
+    vacant
+}
+
 /// A restarted node whose muted peers sign every ballot.
 struct Candidate {
     cluster: Cluster,
     now: u64,
     log_term: Option<(Term, Token)>,
+    /// This peer registers a new session as soon as it has signed.
+    restarts: Option<Token>,
 }
 
 impl Candidate {
     /// It has submitted a certificate for [`TERM`].
     fn new(log_term: Option<(Term, Token)>) -> Self {
+        let mut candidate = Self::started(log_term);
+        candidate.run_until_certificate(TERM, |_| {});
+        candidate
+    }
+
+    fn started(log_term: Option<(Term, Token)>) -> Self {
         let mut cluster = Cluster::new(Settings::lan(), identity(ME, 1, true), 0);
-        let mut vacant = view(Term(TERM.0 - 1));
-        vacant.leader = None;
-        cluster.handle(0, Event::Chain(vacant));
-        let mut candidate = Self {
+        cluster.handle(0, Event::Chain(vacancy()));
+        Self {
             cluster,
             now: 0,
             log_term,
-        };
-        candidate.run_until_certificate(TERM, |_| {});
-        candidate
+            restarts: None,
+        }
     }
 
     /// Returns the votes that it then requires.
@@ -71,10 +82,20 @@ impl Candidate {
                         voice: Voice::Disk,
                     };
                     self.hear(signer, &answer);
+                    if self.restarts.take_if(|it| *it == signer).is_some() {
+                        self.register_again(signer);
+                    }
                 }
             }
         }
         panic!("no certificate for term {term}");
+    }
+
+    fn register_again(&mut self, token: Token) {
+        let mut chain = vacancy();
+        let member = chain.members.iter_mut().find(|it| it.token == token);
+        member.unwrap().session = SessionKey::from_bytes(&[8; 32]).unwrap().public();
+        self.cluster.handle(self.now, Event::Chain(chain));
     }
 
     fn tick(&mut self) {
@@ -115,6 +136,16 @@ fn a_winner_requires_its_signers_votes_while_it_stands_for_the_next_term() {
     candidate.run_until_certificate(Term(TERM.0 + 1), |cluster| {
         assert_eq!(cluster.required_votes(), required);
     });
+}
+
+/// The new session may have a stale disk, so its Raft vote does not stand for the ballot of the old one.
+#[test]
+fn a_ballot_stops_counting_when_its_signer_restarts() {
+    let mut candidate = Candidate::started(None);
+    candidate.restarts = Some(Token(1));
+    candidate.run_until_certificate(TERM, |_| {});
+    assert_eq!(candidate.restarts, None);
+    assert_eq!(candidate.win(), (2..=5).map(Token).collect());
 }
 
 #[test]
