@@ -81,9 +81,9 @@ def wrk(port: int, path: str, clients: int, seconds: int, *arguments: object) ->
     return found | {"operations": found["requests"], "per_s": found["requests"] / found["seconds"]}
 
 
-def trades(list_len: int, load: Load) -> Result:
+def trades(clients: int, list_len: int, load: Load) -> Result:
     def run() -> dict[str, float]:
-        found = wrk(port, "/trades", 64, load.seconds, "POST", 1, list_len)
+        found = wrk(port, "/trades", clients, load.seconds, "POST", 1, list_len)
         if found["settled"] != found["requests"] * list_len:
             sys.exit(f"Only {found['settled']} of {found['requests'] * list_len} trades settled.")
         return found | {"operations": found["settled"], "per_s": found["settled"] / found["seconds"]}
@@ -92,10 +92,11 @@ def trades(list_len: int, load: Load) -> Result:
         return measure(cluster, load, run)
 
 
-def transfers(sql: str, load: Load) -> Result:
+def transfers(sql: str, clients: int, load: Load) -> Result:
     with postgres.server() as server:
+        command = server.transfers(sql, clients, load.seconds)
         servers_s, client_s = server.cpu_s(), client_cpu_s()
-        with subprocess.Popen(server.transfers(sql, 64, load.seconds), stdout=subprocess.PIPE, text=True) as pgbench:
+        with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as pgbench:
             time.sleep(load.seconds / 2)
             memory_mb = server.memory_mb()
             output, _ = pgbench.communicate()
@@ -141,13 +142,18 @@ class Row:
     peers: dict[str, Side]
 
 
-TRANSFERS: dict[str, Side] = {
-    "PostgreSQL, five statements": partial(transfers, postgres.TRANSACTION),
-    "PostgreSQL, one function call": partial(transfers, postgres.FUNCTION_CALL),
-}
+def peers(clients: int) -> dict[str, Side]:
+    return {
+        "PostgreSQL, five statements": partial(transfers, postgres.TRANSACTION, clients),
+        "PostgreSQL, one function call": partial(transfers, postgres.FUNCTION_CALL, clients),
+    }
+
+
+TRANSFERS = peers(64)
 ROWS = {
-    "trades": Row("trades, 64 clients", partial(trades, 1), TRANSFERS),
-    "lists": Row(f"trades, 64 clients, lists of {LIST_LEN}", partial(trades, LIST_LEN), TRANSFERS),
+    "trades": Row("trades, 64 clients", partial(trades, 64, 1), TRANSFERS),
+    "lists": Row(f"trades, 64 clients, lists of {LIST_LEN}", partial(trades, 64, LIST_LEN), TRANSFERS),
+    "trade": Row("trades, 1 client", partial(trades, 1, 1), peers(1)),
     "lone": Row("increments, 1 client", partial(increments, 1, 0), {}),
     "http": Row("increments, 256 connections", partial(increments, 256, 0), {"`GET /livez`": livez}),
     "distant": Row(f"the same, {ROUND_TRIP_MS} ms round trip", partial(increments, 256, ROUND_TRIP_MS), {}),
