@@ -134,7 +134,7 @@ impl Error {
             Self::TooDeep => "synod: transactions are nested too deeply; use at most 16 levels",
             Self::TooManyLeases => "synod: too many leases; revoke some, or let keys share a lease",
             Self::ResponseTooLarge => {
-                "synod: the response would exceed 3 MiB for a write or 256 MiB for a read, so nothing was changed; \
+                "synod: the response would exceed 3 MiB for a write or 2 GiB for a read, so nothing was changed; \
                  use a limit or a smaller range, or do not ask for previous values"
             }
             Self::TooMuchWork => {
