@@ -1,8 +1,8 @@
 # The measured image, which holds only a static binary and an empty data folder. Rebuilding a commit should give the
 # same binary (docs/cluster/auditor.md, "Audit the code"):
 #   docker build --build-arg SOURCE_DATE_EPOCH=$(git log -1 --format=%ct) --build-arg REVISION=$(git rev-parse HEAD) -t synod .
-# RUST_IMAGE needs Rust 1.95, a C compiler and glibc 2.36 or later. It is pinned by digest, because a tag can move.
-ARG RUST_IMAGE=docker.io/library/rust:1.95-slim-bookworm@sha256:d7482085ff5b415f84dba5647ae71606650bdef00db7aeb69f4b3d170c3e4082
+# RUST_IMAGE needs Rust 1.100, a C compiler and glibc 2.36 or later. It is pinned by digest, because a tag can move.
+ARG RUST_IMAGE=docker.io/library/rust:1.100-slim-bookworm@sha256:7c7d4eb4d05b7781187a327809466cfddf29753f6defdc3d19a0e291951b7a37
 
 FROM --platform=linux/amd64 ${RUST_IMAGE} AS build
 ARG RUST_IMAGE

@@ -1,3 +1,3 @@
-FROM node:24-alpine
+FROM node:26-alpine
 COPY signer.ts /signer.ts
 CMD ["node", "/signer.ts"]

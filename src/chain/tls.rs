@@ -105,7 +105,6 @@ mod with {
     use crate::tls::{ClientIdentity, Roots, TlsError};
     use alloy::signers::k256::sha2::{Digest as _, Sha256};
     use reqwest::ClientBuilder;
-    use rustls::crypto::ring;
     use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem, pem::PemObject};
     use rustls::server::ParsedCertificate;
     use rustls::{
@@ -153,7 +152,7 @@ mod with {
             if self.named.is_empty() {
                 store.extend(webpki_roots::TLS_SERVER_ROOTS.iter().cloned());
             }
-            let provider = Arc::new(ring::default_provider());
+            let provider = Arc::new(synod_tls::provider());
             let tls = ClientConfig::builder_with_provider(provider)
                 .with_safe_default_protocol_versions()
                 .map_err(library)?
@@ -192,7 +191,7 @@ mod with {
         pins: &[Hash],
         own: Option<&ClientIdentity>,
     ) -> Result<ClientBuilder, TlsError> {
-        let provider = Arc::new(ring::default_provider());
+        let provider = Arc::new(synod_tls::provider());
         let pins = pins.to_vec();
         let verifier = synod_tls::KeyVerifier::new(move |certificate| {
             let key = ParsedCertificate::try_from(certificate)?.subject_public_key_info();

@@ -1,6 +1,6 @@
 //! The MAC at the end of a counter's note. docs/design/counters.md gives the format and the reasons.
 
-use hmac::{Hmac, Mac};
+use hmac::{Hmac, KeyInit, Mac};
 use sha2::{Digest, Sha256};
 use synod_agent::KeyEpoch;
 use synod_proof::{CounterAction, CounterRequest, CounterState};

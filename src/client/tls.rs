@@ -13,7 +13,7 @@ pub(crate) fn config(
     ca: Option<&str>,
     own: Option<&ClientCertificate>,
 ) -> Result<ClientConfig, Error> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(synod_tls::provider());
     let any_server = Arc::new(synod_tls::KeyVerifier::new(|_| Ok(())));
     let builder = ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS13])?;

@@ -9,7 +9,7 @@ use base64::prelude::{BASE64_STANDARD, Engine as _};
 use ed25519_dalek::{Signer as _, SigningKey, VerifyingKey};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
-use sha3::{Digest as _, Keccak256};
+use sha3::Keccak256;
 use synod_wire::{SessionKey, SessionPublic, Token};
 
 /// The signature type of Ed25519 in a note.

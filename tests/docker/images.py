@@ -41,7 +41,7 @@ PIP = """#!/bin/sh -e
 def install_node() -> None:
     """The signer is TypeScript, which the Node.js of Debian cannot run."""
     if not (NODE / "bin/node").exists():
-        run("micromamba", "create", "--quiet", "--yes", f"--prefix={NODE}", "--channel=conda-forge", "nodejs=24")
+        run("micromamba", "create", "--quiet", "--yes", f"--prefix={NODE}", "--channel=conda-forge", "nodejs=26")
 
 
 def libraries(program: Path | str) -> list[str]:
@@ -88,7 +88,7 @@ def _make_stand_in(name: str) -> None:
             # Otherwise the file would replace BusyBox, to which that name is a link.
             base = _extend("without-setpriv", pull(PYTHON), "RUN rm /usr/bin/setpriv")
             publish(_extend("stand-in", base, REDIS, *programs), f"library/{name}")
-        case "node:24-alpine":
+        case "node:26-alpine":
             steps = f"RUN ln -s {NODE}/bin/node /usr/local/bin/node"
             publish(_extend("stand-in", pull(PYTHON), steps, NODE / "bin/node", "/usr/bin/bash"), f"library/{name}")
         case _ if name == INGRESS:
@@ -146,7 +146,7 @@ def synod() -> str:
 def chain() -> str:
     anvil = (ROOT / "contracts/node_modules/.bin/anvil").resolve()
     steps = f"RUN mkdir -p /anvil/contracts/node_modules/.bin && ln -s {anvil} /anvil/contracts/node_modules/.bin/anvil"
-    base = _extend("with-anvil", pull("node:24-alpine"), steps, anvil)
+    base = _extend("with-anvil", pull("node:26-alpine"), steps, anvil)
     flags = ["--target=chain", f"--build-arg=NODE_IMAGE={base}", f"--file={ROOT}/simulator/Dockerfile"]
     return build("chain", ROOT, *flags)
 

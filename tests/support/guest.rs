@@ -12,7 +12,7 @@ use dstack_simulator::hardware::{
 use k256::ecdsa::SigningKey;
 use serde_json::json;
 use sha2::{Digest, Sha256, Sha384};
-use sha3::{Digest as _, Keccak256};
+use sha3::Keccak256;
 use synod_attest::report_data::{self, Binding, Nonce};
 use synod_attest::{
     Check, Class, Document, Endorsements, Expected, KeyChain, Measured, Outcome, Policy, Reason,

@@ -8,7 +8,7 @@ pub fn client() -> reqwest::Client {
 
 pub fn client_for(timeout: Duration) -> reqwest::Client {
     // reqwest needs a TLS provider even for plain HTTP. Only the first call installs it.
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    let _ = synod_tls::provider().install_default();
     let client = reqwest::Client::builder().no_proxy().timeout(timeout);
     // Without this, each new client would parse all of the system's root certificates.
     client.tls_certs_only([]).build().unwrap()

@@ -7,7 +7,7 @@ use super::messages::{
     GetKeyArgs, GetKeyResponse, SignRequest, SignResponse, VerifyRequest, VerifyResponse,
 };
 use crate::{instance::Instance, keys};
-use ed25519_dalek as ed25519;
+use ed25519_dalek::{self as ed25519, Signer as _, Verifier as _};
 use k256::ecdsa::{
     self, Signature,
     signature::{
@@ -62,7 +62,7 @@ pub(super) fn sign(instance: &Instance, args: &SignRequest) -> Result<SignRespon
         "ed25519" => {
             let key = ed25519::SigningKey::from_bytes(&secret);
             (
-                key.sign(&args.data).to_vec(),
+                key.sign(&args.data).to_bytes().to_vec(),
                 key.verifying_key().to_bytes().to_vec(),
             )
         }

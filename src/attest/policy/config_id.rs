@@ -15,7 +15,7 @@ use crate::text::printable;
 use serde::Deserialize;
 use serde_json::Value;
 use sha2::{Digest, Sha256};
-use sha3::{Digest as _, Keccak256};
+use sha3::Keccak256;
 use std::collections::BTreeMap;
 
 const PART: &str = "guest";

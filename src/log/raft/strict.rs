@@ -78,9 +78,8 @@ impl Strict {
     )]
     fn enforces(&self, rule: Rule) -> bool {
         #[cfg(all(feature = "simulation", debug_assertions))]
-        if self.waived == Some(rule) {
-            return false;
-        }
+        return self.waived != Some(rule);
+        #[cfg(not(all(feature = "simulation", debug_assertions)))]
         true
     }
 

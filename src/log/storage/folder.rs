@@ -1,8 +1,8 @@
 //! The file operations that the log, snapshots and Merkle leaves need. Tests substitute a disk that loses unsynced data
 //! and names when the power fails.
 
-use redb::StorageBackend;
 use redb::backends::FileBackend;
+use redb::{BackendError, StorageBackend};
 use rustix::fs::Advice;
 use std::fmt;
 use std::fs::{File, OpenOptions};
@@ -113,7 +113,7 @@ impl Folder for Directory {
 
     /// redb's own backend locks the file.
     fn backend(&self, name: &str) -> Result<Arc<dyn StorageBackend>, redb::Error> {
-        Ok(Arc::new(FileBackend::new(self.file(name)?)?))
+        Ok(Arc::new(FileBackend::new(self.file(name)?)))
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
@@ -208,23 +208,23 @@ impl fmt::Debug for PageBackend {
 }
 
 impl StorageBackend for PageBackend {
-    fn len(&self) -> io::Result<u64> {
-        self.0.size()
+    fn len(&self) -> Result<u64, BackendError> {
+        Ok(self.0.size()?)
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        self.0.get(offset, out)
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
+        Ok(self.0.get(offset, out)?)
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
-        self.0.set_len(len)
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
+        Ok(self.0.set_len(len)?)
     }
 
-    fn sync_data(&self) -> io::Result<()> {
-        self.0.sync_data()
+    fn sync_data(&self) -> Result<(), BackendError> {
+        Ok(self.0.sync_data()?)
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        self.0.put(offset, data)
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
+        Ok(self.0.put(offset, data)?)
     }
 }

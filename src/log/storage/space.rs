@@ -128,31 +128,32 @@ struct Patient {
 type Edge = Bound<u64>;
 
 impl StorageBackend for Patient {
-    fn len(&self) -> io::Result<u64> {
-        reading(|| self.file.len())
+    fn len(&self) -> Result<u64, BackendError> {
+        Ok(reading(|| Ok(self.file.len()?))?)
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        reading(|| self.file.read(offset, out))
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
+        Ok(reading(|| Ok(self.file.read(offset, out)?))?)
     }
 
     /// Needs no space, because the file becomes sparse.
-    fn set_len(&self, len: u64) -> io::Result<()> {
-        writing(self.file.set_len(len))
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
+        Ok(writing(self.file.set_len(len).map_err(io::Error::from))?)
     }
 
     /// Never retried, because the file's content is unknown after a failed sync.
-    fn sync_data(&self) -> io::Result<()> {
-        writing(self.file.sync_data())
+    fn sync_data(&self) -> Result<(), BackendError> {
+        Ok(writing(self.file.sync_data().map_err(io::Error::from))?)
     }
 
     /// Even a write of the header may wait, because a copy-on-write file system needs new space for it. dstack's
     /// volumes use ZFS. Readers may have to wait too (`LogStore::fetch`).
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        writing(self.space.patiently(|| self.file.write(offset, data)))
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
+        let write = || Ok(self.file.write(offset, data)?);
+        Ok(writing(self.space.patiently(write))?)
     }
 
-    fn close(&self) -> io::Result<()> {
+    fn close(&self) -> Result<(), BackendError> {
         self.file.close()
     }
 

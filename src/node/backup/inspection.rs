@@ -2,6 +2,7 @@
 
 use super::file::{Header, check_framing};
 use super::trailer::{has_valid_checksum, len_before_trailer};
+use digest_io::IoWrapper;
 use sha2::{Digest as _, Sha256};
 use std::fs::File;
 use std::io::{self, BufReader, Read as _, Seek as _};
@@ -34,13 +35,13 @@ impl Inspected {
         file.rewind()?;
         let header = check_framing(&mut BufReader::new((&*file).take(len)))?;
         file.rewind()?;
-        let mut hasher = Sha256::new();
+        let mut hasher = IoWrapper(Sha256::new());
         io::copy(&mut (&*file).take(len), &mut hasher)?;
         file.rewind()?;
         Ok(Self {
             header,
             len,
-            sha256: hasher.finalize().into(),
+            sha256: hasher.0.finalize().into(),
             has_checksum: before_trailer.is_some(),
         })
     }

@@ -6,6 +6,7 @@
 //! ```
 
 use super::file::check_framing;
+use digest_io::IoWrapper;
 use sha2::{Digest as _, Sha256};
 use std::io::{self, Read, Seek, SeekFrom, Write};
 
@@ -67,11 +68,11 @@ pub(crate) fn copy_with_trailer(input: impl Read, output: impl Write) -> io::Res
 /// The file must have a trailer.
 pub(crate) fn has_valid_checksum(file: &mut (impl Read + Seek)) -> io::Result<bool> {
     let len = file.seek(SeekFrom::End(0))?.saturating_sub(CHECKSUM_LEN);
-    let (mut hasher, mut checksum) = (Sha256::new(), [0; CHECKSUM_LEN as usize]);
+    let (mut hasher, mut checksum) = (IoWrapper(Sha256::new()), [0; CHECKSUM_LEN as usize]);
     file.rewind()?;
     io::copy(&mut file.by_ref().take(len), &mut hasher)?;
     file.read_exact(&mut checksum)?;
-    Ok(hasher.finalize()[..] == checksum)
+    Ok(hasher.0.finalize()[..] == checksum)
 }
 
 /// The length of the backup in a file from `etcdctl`, or `None` if the file has no trailer. It ignores the checksum,

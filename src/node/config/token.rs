@@ -2,7 +2,7 @@
 
 use super::measured;
 use super::resolver::Resolver;
-use hmac::{Hmac, Mac};
+use hmac::{Hmac, KeyInit};
 use sha2::{Digest, Sha256};
 use std::path::Path;
 

@@ -31,7 +31,7 @@ impl Monitor {
     /// Runs until it is aborted.
     pub(crate) async fn run(self) {
         let mut reported: BTreeMap<Token, Incarnation> = BTreeMap::new();
-        for round in 0_u64.. {
+        for round in 0..=u64::MAX {
             tokio::time::sleep(ROUND).await;
             let applied = self.log.feature_level();
             let level = applied.max(FeatureLevel::REQUIRED);

@@ -109,8 +109,7 @@ fn connector(from: Etcd<'_>) -> anyhow::Result<TlsConnector> {
             .context("--from-ca")?,
         None => roots.extend(webpki_roots::TLS_SERVER_ROOTS.iter().cloned()),
     }
-    let tls =
-        ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
+    let tls = ClientConfig::builder_with_provider(Arc::new(synod_tls::provider()));
     let tls = tls
         .with_safe_default_protocol_versions()?
         .with_root_certificates(roots);

@@ -131,7 +131,7 @@ async fn handshake(route: Route<'_>, protocol: Option<&[u8]>) -> io::Result<Stre
     };
     let socket = TcpStream::connect(format!("{address}:{port}")).await?;
     socket.set_nodelay(true)?;
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(synod_tls::provider());
     let mut config = ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS13])
         .map_err(io::Error::other)?

@@ -1,10 +1,11 @@
-//! The one custom TLS verifier. It checks that the peer holds the key of its certificate, and lets the caller decide
-//! about that key. Names, dates and issuers are not checked, because trust comes from attestation. It does no I/O.
+//! The cryptography of every TLS connection, and the one custom verifier. The verifier checks that the peer holds the key
+//! of its certificate, and lets the caller decide about that key. Names, dates and issuers are not checked, because
+//! trust comes from attestation. This crate does no I/O.
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{
-    WebPkiSupportedAlgorithms, ring, verify_tls12_signature, verify_tls13_signature,
-    verify_tls13_signature_with_raw_key,
+    CryptoProvider, WebPkiSupportedAlgorithms, ring, verify_tls12_signature,
+    verify_tls13_signature, verify_tls13_signature_with_raw_key,
 };
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
@@ -13,6 +14,17 @@ use std::fmt;
 
 type Check = dyn Fn(&CertificateDer<'_>) -> Result<(), Error> + Send + Sync;
 type RawKey = fn(&[u8]) -> Option<Vec<u8>>;
+
+/// Returns ring's algorithms. X25519 comes first, because most peers offer it and another choice costs a round trip.
+pub fn provider() -> CryptoProvider {
+    use ring::kx_group::{SECP256R1, SECP384R1, X25519};
+    #[expect(deprecated, reason = "ring has no post-quantum key exchange")]
+    let defaults = ring::default_provider();
+    CryptoProvider {
+        kx_groups: vec![X25519, SECP256R1, SECP384R1],
+        ..defaults
+    }
+}
 
 /// Verifies servers and clients.
 pub struct KeyVerifier {
@@ -28,7 +40,7 @@ impl KeyVerifier {
         check: impl Fn(&CertificateDer<'_>) -> Result<(), Error> + Send + Sync + 'static,
     ) -> Self {
         Self {
-            algorithms: ring::default_provider().signature_verification_algorithms,
+            algorithms: provider().signature_verification_algorithms,
             check: Box::new(check),
             optional: false,
             raw_key: |_| None,

@@ -65,11 +65,13 @@ macro_rules! octets {
 
 octets!(
     /// An Ethereum address, a dstack app id or a dstack instance id: 20 bytes.
-    Address, 20
+    Address,
+    20
 );
 octets!(
     /// A SHA-256 or Keccak-256 hash.
-    Hash, 32
+    Hash,
+    32
 );
 
 impl Address {

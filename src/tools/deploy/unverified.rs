@@ -37,7 +37,7 @@ pub(super) async fn explain(why: anyhow::Error, url: &str) -> anyhow::Error {
 async fn fetch(url: &str, body: Option<&Value>) -> Result<Vec<u8>> {
     const ANSWER_LEN_MAX: usize = 4 << 20;
     // This fails only if a provider is installed already.
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    let _ = synod_tls::provider().install_default();
     let client = reqwest::Client::builder()
         .no_proxy()
         .redirect(reqwest::redirect::Policy::none())

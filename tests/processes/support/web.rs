@@ -150,7 +150,7 @@ pub fn tls_for(name: &str) -> Result<(TlsAcceptor, String)> {
     let leaf = CertificateParams::new(vec![name.to_owned()])?;
     let leaf = leaf.signed_by(&key, &Issuer::new(root, root_key))?;
     let key = PrivatePkcs8KeyDer::from(key.serialize_der());
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(synod_tls::provider());
     let config = ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()?
         .with_no_client_auth()

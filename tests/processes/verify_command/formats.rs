@@ -180,7 +180,7 @@ async fn an_attest_response_is_appraised_in_full() {
     let member = Member::boot().await;
     let options = options(&member, &[7; 64]).await;
     let options: Vec<_> = options.iter().map(String::as_str).collect();
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    let _ = synod_tls::provider().install_default();
     let client = reqwest::Client::builder().unix_socket(member.dir.path().join("a.sock"));
     let request = client.build().unwrap().post("http://localhost/Attest");
     let response = request.json(&json!({"report_data": hex([7; 64])})).send();

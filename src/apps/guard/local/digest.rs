@@ -7,6 +7,7 @@
 //! Sockets and a top-level `lost+found` directory are left out. Owners, times and extended attributes are not covered.
 
 use anyhow::{Context, ensure};
+use digest_io::IoWrapper;
 use rustix::fs::{AtFlags, Dir, FileType, Mode, OFlags, Stat, openat, readlinkat, statat};
 use sha2::{Digest, Sha256};
 use std::ffi::{CStr, CString, OsStr};
@@ -161,9 +162,9 @@ impl Walk {
             FileType::Directory if depth == 0 && name == c"lost+found" => return Ok(None),
             FileType::Directory => self.listing(&open()?, depth + 1)?,
             FileType::RegularFile => {
-                let (mut file, mut contents) = (open()?, Sha256::new());
+                let (mut file, mut contents) = (open()?, IoWrapper(Sha256::new()));
                 std::io::copy(&mut file, &mut contents)?;
-                finish(&file, contents)?
+                finish(&file, contents.0)?
             }
             FileType::Symlink => hash(readlinkat(dir, name, Vec::new())?.to_bytes()),
             _ => hash(&stat.st_rdev.to_be_bytes()),

@@ -6,6 +6,7 @@ use super::filling::{Setback, fill};
 use crate::failure::{Exit, Failure};
 use crate::local::note::Note;
 use crate::local::{KEY_DOMAIN, digest};
+use digest_io::IoWrapper;
 use rustix::fs::FileType;
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
@@ -112,7 +113,9 @@ impl Contents {
     /// Hashes the zeros of a hole that ends at `offset`.
     fn skip_to(&mut self, offset: u64) -> io::Result<()> {
         assert!(offset >= self.len, "an import writes each file in order");
-        self.len += io::copy(&mut io::repeat(0).take(offset - self.len), &mut self.hasher)?;
+        let mut hasher = IoWrapper(self.hasher.clone());
+        self.len += io::copy(&mut io::repeat(0).take(offset - self.len), &mut hasher)?;
+        self.hasher = hasher.0;
         Ok(())
     }
 }

@@ -19,7 +19,7 @@ async fn terminator(name: &str, target: String) -> (u16, String) {
     let key = KeyPair::generate().unwrap();
     let leaf = CertificateParams::new(vec![name.to_owned()]).unwrap();
     let leaf = leaf.signed_by(&key, &Issuer::new(root, root_key)).unwrap();
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(synod_tls::provider());
     let key = rustls::pki_types::PrivatePkcs8KeyDer::from(key.serialize_der());
     let config = rustls::ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
@@ -91,7 +91,7 @@ async fn contract_is_read_over_tls_from_a_trusted_endpoint() {
 
 /// Serves one TLS connection with `certificate`, signs the handshake with `key`, and returns the URL.
 async fn serve_once(certificate: &rcgen::Certificate, key: &KeyPair) -> String {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(synod_tls::provider());
     let key = rustls::pki_types::PrivatePkcs8KeyDer::from(key.serialize_der());
     let key = provider.key_provider.load_private_key(key.into()).unwrap();
     let pair = rustls::sign::CertifiedKey::new(vec![certificate.der().clone()], key);

@@ -94,7 +94,8 @@ impl Candidate {
     fn register_again(&mut self, token: Token) {
         let mut chain = vacancy();
         let member = chain.members.iter_mut().find(|it| it.token == token);
-        member.unwrap().session = SessionKey::from_bytes(&[8; 32]).unwrap().public();
+        let key = SessionKey::from_bytes(&[8; 32]).expect("a key");
+        member.expect("a member").session = key.public();
         self.cluster.handle(self.now, Event::Chain(chain));
     }
 

@@ -15,7 +15,7 @@ use crate::format::types::{LogEntry, LogId, Payload, Vote, log_index};
 use crate::storage::damage::{self, OpenError, is_damage};
 use crate::storage::folder::Folder;
 use crate::storage::quarantine::KeptSet;
-use redb::ReadableDatabase as _;
+use redb::{ReadableDatabase as _, ReadableTable as _};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::sync::Arc;

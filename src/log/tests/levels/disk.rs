@@ -7,7 +7,7 @@ use crate::storage::disk::FILE;
 use crate::tests::app::up;
 use crate::tests::{append, id, normal, open_store};
 use crate::*;
-use redb::{Database, ReadableDatabase, TableDefinition};
+use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition};
 use synod_wire::Hash;
 use tempfile::TempDir;
 

@@ -68,7 +68,7 @@ async fn node_with_an_operator_certificate_is_identified_by_its_name() {
 
     let mut roots = RootCertStore::empty();
     roots.add(signed.der().clone()).unwrap();
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(synod_tls::provider());
     let client = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .unwrap()

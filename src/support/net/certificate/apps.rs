@@ -132,10 +132,7 @@ pub(crate) fn identify(
     }
     let mut roots = RootCertStore::empty();
     roots.add(root.clone())?;
-    let (roots, provider) = (
-        Arc::new(roots),
-        Arc::new(rustls::crypto::ring::default_provider()),
-    );
+    let (roots, provider) = (Arc::new(roots), Arc::new(synod_tls::provider()));
     let verify = |between: &[CertificateDer<'_>]| match usage {
         Usage::Client => {
             let verifier = WebPkiClientVerifier::builder_with_provider(

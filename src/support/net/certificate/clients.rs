@@ -57,7 +57,7 @@ impl ClientCa {
             }
             roots.add(der).map_err(|_| BadClientCa::Malformed(number))?;
         }
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(synod_tls::provider());
         let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider);
         let verifier = verifier.build().map_err(|_| BadClientCa::Empty)?;
         Ok(Self(Arc::new(AssertUnwindSafe(verifier))))

@@ -133,7 +133,7 @@ mod tests {
         for root in CertificateDer::pem_slice_iter(root.pem().as_bytes()) {
             roots.add(root.unwrap()).unwrap();
         }
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(synod_tls::provider());
         let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider);
         let name = ServerName::try_from(name).unwrap();
         let now = UnixTime::since_unix_epoch(Duration::from_secs(now_s));

@@ -8,7 +8,7 @@ use crate::storage::folder::Folder;
 use crate::storage::space::DiskSpace;
 use crate::storage::{LogStore, OpenError};
 use crate::tests::id;
-use redb::{ReadableDatabase, TableDefinition};
+use redb::{ReadableDatabase, ReadableTable, TableDefinition};
 use std::io;
 use std::sync::Arc;
 

@@ -1,7 +1,7 @@
 //! The P-256 keys of the cluster's CA, which sign deterministically so that all nodes have the same root certificate.
 //!
-//! ring's signatures are random, and it cannot compute a public key. p256's own signer brings second versions of five
-//! crates into the image, so this module combines p256's constant-time arithmetic with the nonces of `rfc6979`.
+//! ring's signatures are random, and it cannot compute a public key. p256's own signer brings more crates into the
+//! image, so this module combines p256's constant-time arithmetic with the nonces of `rfc6979`.
 
 use crate::tls::TlsFault;
 use p256::elliptic_curve::ops::{Invert, Reduce};
@@ -10,6 +10,7 @@ use p256::elliptic_curve::sec1::ToSec1Point;
 use p256::elliptic_curve::{Curve, PrimeField};
 use p256::{FieldBytes, NistP256, NonZeroScalar, ProjectivePoint, Scalar, SecretKey};
 use rcgen::{PublicKeyData, SignatureAlgorithm};
+use rfc6979::KGenerator;
 use sha2::{Digest, Sha256};
 use x509_cert::der::{Encode, asn1::UintRef};
 use zeroize::Zeroizing;
@@ -59,11 +60,8 @@ impl CaKey {
 /// The nonce of RFC 6979, 3.2.
 fn nonce(secret: &Scalar, digest: &Scalar) -> Option<NonZeroScalar> {
     let secret: Zeroizing<[u8; 32]> = Zeroizing::new(secret.to_repr().into());
-    let digest: [u8; 32] = digest.to_repr().into();
-    let order: [u8; 32] = NistP256::ORDER.as_ref().to_be_bytes().into();
-    let nonce =
-        rfc6979::generate_k::<Sha256, _>((&*secret).into(), &order.into(), &digest.into(), &[]);
-    let nonce: Zeroizing<[u8; 32]> = Zeroizing::new(nonce.into());
+    let (order, mut nonce) = (NistP256::ORDER.get(), Zeroizing::new([0; 32]));
+    KGenerator::<Sha256, _>::new(&*secret, &digest.to_repr(), &[], &order).fill_next_k(&mut *nonce);
     NonZeroScalar::from_repr((*nonce).into()).into()
 }
 

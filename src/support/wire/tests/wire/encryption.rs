@@ -47,7 +47,12 @@ fn datagram_reveals_only_its_header() {
             (1, &frame[6..HEADER_LEN])
         );
         let reported = &frame[HEADER_LEN..];
-        for part in reported.chunks_exact(8).filter(|part| **part != [0; 8]) {
+        for part in reported
+            .as_chunks::<8>()
+            .0
+            .iter()
+            .filter(|part| **part != [0; 8])
+        {
             let seen = datagram[HEADER_LEN..].windows(8).any(|bytes| bytes == part);
             assert!(!seen, "{:?}: {part:?} can be read", message.kind());
         }
