@@ -9,8 +9,6 @@ const HISTORICAL: [&str; 4] = [
     "docs/design/",
     "tests/",
 ];
-/// Every figure says which release it was measured on.
-const MEASURED: &str = "docs/reference/benchmarks.md";
 
 /// The versions in the table of releases, except the one that this tree builds.
 fn old_releases() -> Vec<String> {
@@ -31,7 +29,7 @@ fn only_the_pages_on_upgrades_name_old_releases() {
     assert!(releases.len() >= 5, "found only {releases:?}");
     let mut faults = Vec::new();
     for (page, text) in markdown_files() {
-        if page == MEASURED || HISTORICAL.iter().any(|it| page.starts_with(it)) {
+        if HISTORICAL.iter().any(|it| page.starts_with(it)) {
             continue;
         }
         for (number, line) in (1..).zip(text.lines()) {
