@@ -41,11 +41,11 @@ const POLL_MAX: Duration = Duration::from_millis(150);
 
 /// The binary that Cargo built with this test.
 pub fn synod() -> PathBuf {
-    // Cargo sets the variable when it runs a test. A test that is run directly is in `deps`, beside the binary.
+    // Cargo sets the variable when it runs a test. A test that is run directly is in `build/synod/HASH/out`.
     let built = std::env::var_os("CARGO_BIN_EXE_synod").map(PathBuf::from);
     built.unwrap_or_else(|| {
         let test = std::env::current_exe().unwrap();
-        test.parent().unwrap().with_file_name("synod")
+        test.ancestors().nth(5).unwrap().join("synod")
     })
 }
 
