@@ -11,7 +11,7 @@ use futures_util::future::join_all;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
-use synod_wire::Token;
+use synod_wire::{Address, Token};
 
 const RUN_MS: u64 = 120_000;
 const SAMPLE_MS: u64 = 100;
@@ -125,13 +125,17 @@ async fn commit_signed(node: Token, cold_start: &Cell<(u64, u64)>) -> Option<()>
         cold_start.set((checkpoint.cold_starts, world.replica(node)?.store.root().0));
     }
     let requested = cold_start.get().1;
+    // Like guard, it asks for that anchor. A leader that has restarted since the cold start sends none unasked.
+    let request = (Address([1; 20]), requested);
+    let replica = world.replica(node)?;
+    replica.machine.state().anchor_requests.extend([request]);
     (world.chain.anchor.get().map_or(0, |it| it.size) >= requested).then_some(())
 }
 
 /// Prints the share of all the time in which a volume commits, and returns it in percent.
 fn signing_percent(config: fn() -> Config) -> u64 {
     let totals = Rc::new(Cell::new([0; 4]));
-    for seed in 0..3 {
+    for seed in 0..SCHEDULES {
         let counts = totals.clone();
         let outcome = simulate(seed, config, async move |world| {
             let (last_ms, cold_start) = (Rc::new(Cell::new(0)), Rc::new(Cell::default()));
