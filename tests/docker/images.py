@@ -19,7 +19,7 @@ INGRESS = "stand-in/dstack-ingress:1"
 # The registry of a disposable host. Its engines use it in place of Docker Hub.
 MIRROR = "198.18.0.1:5000"
 PREPARED = ROOT / "target/docker"
-NODE = PREPARED / "node"
+NODE = PREPARED / "node-26"
 # Takes the place of a second optimised build. The program may be linked dynamically, so its libraries come along.
 CARGO = """#!/bin/sh -e
 install -D files/synod target/x86_64-unknown-linux-gnu/release/synod

@@ -11,13 +11,13 @@ struct Signer {
 }
 
 impl Signer {
-    async fn start(up: &Up, node: &str) -> Result<Self> {
+    async fn start(up: &Up) -> Result<Self> {
         let (sidecar, port) = (Sidecar::start(up, &[]).await?, free_port());
         let flags = format!(
             "--dstack-socket agents/app1.sock --port {port} --sidecar http://127.0.0.1:{}",
             sidecar.port
         );
-        let mut command = Command::new(node);
+        let mut command = Command::new("node");
         command
             .arg(SOURCE)
             .args(flags.split(' '))
@@ -44,20 +44,11 @@ impl Signer {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = ".ci/full soak"]
 async fn clones_sign_one_message_for_each_height() -> Result<()> {
-    let found = Command::new("npx")
-        .args(["--yes", "node@22.18.0", "-p", "process.execPath"])
-        .output()
-        .await?;
-    ensure!(found.status.success(), "{found:?}");
-    let node = str::from_utf8(&found.stdout)?.trim();
     let _turn = turn().await;
     let mut up = Up::with_flags(3, &["--apps", "1"])?;
     up.ready().await?;
     let mut prompt = up.child.stdin.as_ref().context("a pipe")?;
-    let (mut one, other) = (
-        Signer::start(&up, node).await?,
-        Signer::start(&up, node).await?,
-    );
+    let (mut one, other) = (Signer::start(&up).await?, Signer::start(&up).await?);
     for height in 1..=60 {
         if height % 20 == 10 {
             writeln!(prompt, "kill {0}\nstart {0}", height / 20 + 1)?;
@@ -65,7 +56,7 @@ async fn clones_sign_one_message_for_each_height() -> Result<()> {
         let (a, b) = tokio::try_join!(one.sign(height, "A"), other.sign(height, "B"))?;
         assert_eq!((a.0.min(b.0), a.0.max(b.0)), (200, 409), "{a:?} {b:?}");
         if height % 5 == 0 {
-            one = Signer::start(&up, node).await?;
+            one = Signer::start(&up).await?;
         }
         assert_eq!(
             (one.sign(height, "A").await?, one.sign(height, "B").await?),
