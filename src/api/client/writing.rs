@@ -1,5 +1,7 @@
 //! Tells ordinary writing from characters that steer a terminal or hide in a text.
 
+use unicode_normalization::char::is_combining_mark;
+
 const KEYCAP: char = '\u{20e3}';
 
 /// Whether to show `letter` as it is. `before` is the previous character, unless that was escaped.
@@ -18,8 +20,7 @@ pub(super) fn is_writing(before: Option<char>, letter: char, after: Option<char>
             base.is_some_and(|it| !is_selector(it)) || after == Some(KEYCAP)
         }
         _ if letter.escape_debug().len() == 1 => true,
-        // `str` escapes a combining mark only at its start, while `char` always does.
-        _ => before.is_some() && format!("a{letter}").escape_debug().count() == 2,
+        _ => before.is_some() && is_combining_mark(letter),
     }
 }
 

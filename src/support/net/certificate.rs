@@ -294,7 +294,7 @@ impl Loaded {
         let secret = PrivateKeyDer::from_pem_slice(&key_pem)
             .map_err(|why| bad_file(key, format!("no private key in PEM format ({why})")))?;
         let fits = |why: rustls::Error| bad_file(key, why);
-        let provider = Arc::new(synod_tls::provider());
+        let provider = Arc::new(synod_tls::server_provider());
         let mut tls = ServerConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&rustls::version::TLS13])
             .map_err(fits)?

@@ -63,7 +63,7 @@ impl TlsIdentity {
         certificate: CertificateDer<'static>,
         pair: &rcgen::KeyPair,
     ) -> Result<Self, Error> {
-        let provider = Arc::new(synod_tls::provider());
+        let provider = Arc::new(synod_tls::server_provider());
         let secret = PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(pair.serialized_der()));
         let signer = rustls::crypto::ring::sign::any_ecdsa_type(&secret)?;
         let spki = spki_hash(&certificate)?;

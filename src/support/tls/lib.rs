@@ -3,6 +3,7 @@
 //! trust comes from attestation. This crate does no I/O.
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::crypto::ring::kx_group::{SECP256R1, SECP384R1, X25519};
 use rustls::crypto::{
     CryptoProvider, WebPkiSupportedAlgorithms, ring, verify_tls12_signature,
     verify_tls13_signature, verify_tls13_signature_with_raw_key,
@@ -17,12 +18,20 @@ type RawKey = fn(&[u8]) -> Option<Vec<u8>>;
 
 /// Returns ring's algorithms. X25519 comes first, because most peers offer it and another choice costs a round trip.
 pub fn provider() -> CryptoProvider {
-    use ring::kx_group::{SECP256R1, SECP384R1, X25519};
     #[expect(deprecated, reason = "ring has no post-quantum key exchange")]
     let defaults = ring::default_provider();
     CryptoProvider {
         kx_groups: vec![X25519, SECP256R1, SECP384R1],
         ..defaults
+    }
+}
+
+/// Like [`provider`], but without the key exchange P-384. A rustls server that has it makes almost every client start
+/// again with it, which costs a round trip. TLS 1.3 requires every client to support P-256 (RFC 8446, 9.1).
+pub fn server_provider() -> CryptoProvider {
+    CryptoProvider {
+        kx_groups: vec![X25519, SECP256R1],
+        ..provider()
     }
 }
 

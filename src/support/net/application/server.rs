@@ -38,7 +38,7 @@ pub struct Certificate(ServerConfig);
 impl Certificate {
     /// Both are DER, and the key is PKCS#8.
     pub fn new(chain: &[Vec<u8>], key: &[u8]) -> Result<Self, rustls::Error> {
-        let provider = Arc::new(synod_tls::provider());
+        let provider = Arc::new(synod_tls::server_provider());
         let chain = chain.iter().cloned().map(Into::into).collect();
         let mut config = ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()?
