@@ -109,7 +109,8 @@ async fn watches(one: &mut Client, other: &mut Client) -> Result<()> {
         .with_prefix()
         .with_prev_key()
         .with_start_revision(start);
-    let (mut watcher, mut stream) = other.watch("rs/w/", Some(options)).await?;
+    let mut stream = other.watch("rs/w/", Some(options)).await?;
+    let watch_id = stream.message().await?.context("no watch")?.watch_id();
     one.put("rs/w/1", "new", None).await?;
     one.delete("rs/w/1", None).await?;
     let mut events = Vec::new();
@@ -123,10 +124,10 @@ async fn watches(one: &mut Client, other: &mut Client) -> Result<()> {
         ("old", "new")
     );
 
-    watcher.request_progress().await?;
+    stream.request_progress().await?;
     let progress = stream.message().await?.context("no progress")?;
     assert_eq!(revision(progress.header()), start + 2);
-    watcher.cancel().await?;
+    stream.cancel(watch_id).await?;
     assert!(
         stream
             .message()
@@ -162,7 +163,8 @@ async fn leases(one: &mut Client, other: &mut Client) -> Result<()> {
     );
 
     let after_put = WatchOptions::new().with_start_revision(revision(put.header()) + 1);
-    let (_watcher, mut stream) = one.watch("rs/leased", Some(after_put)).await?;
+    let mut stream = one.watch("rs/leased", Some(after_put)).await?;
+    assert!(stream.message().await?.context("no watch")?.created());
     let expiry = stream.message().await?.context("the watch ended")?;
     assert_eq!(expiry.events()[0].event_type(), EventType::Delete);
     assert_eq!(other.lease_time_to_live(id, None).await?.ttl(), -1);
