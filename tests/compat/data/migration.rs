@@ -82,7 +82,7 @@ fn is_traced(up: &Up, event: &str) -> bool {
     trace.is_ok_and(|it| it.contains(event))
 }
 
-/// Fails until the node is at the required level, and has replaced a snapshot of level 1.
+/// Fails until the node is at the required level, and has a snapshot only in today's format.
 async fn is_converted(up: &Up, node: u16) -> Result<()> {
     let status = up.status(node).await?;
     ensure!(
@@ -94,6 +94,7 @@ async fn is_converted(up: &Up, node: u16) -> Result<()> {
         !log.join("snapshot").exists(),
         "the old snapshot is still there"
     );
+    ensure!(log.join("snapshot.v3").exists(), "no new snapshot yet");
     Ok(())
 }
 
