@@ -10,7 +10,7 @@ pub(super) enum Form {
     Size(SizeUnit),
     Boolean,
     /// Letter case does not matter.
-    TradeDecision,
+    Word,
     Hex,
     /// An IP address or `localhost`.
     Ip,
@@ -44,7 +44,7 @@ impl Form {
             Self::Size(unit) => size(text, unit)?.to_string(),
             Self::Duration => duration(text)?.as_secs_f64().to_string(),
             Self::Boolean => boolean(text)?.to_string(),
-            Self::TradeDecision | Self::Hex => word(text),
+            Self::Word | Self::Hex => word(text),
             Self::Ip => ip(text),
             Self::Text => value(text).to_owned(),
             Self::Words => list(text).join(",").to_ascii_lowercase(),

@@ -14,10 +14,11 @@ pub const OPTION_GROUPS: &[(&str, &[OptionSpec])] = &[
         option("data-dir", "SYNOD_DATA_DIR", Path, "PATH", "Directory for this node's Raft log and wallet salt")
             .required(),
         option("auto-restart", "SYNOD_AUTO_RESTART", Boolean, "BOOL",
-            "Set under a supervisor that always restarts: stay out after leaving, and pause after crashes")
+            "Set this if a supervisor always restarts the node. It then does not rejoin after synod leave, and waits \
+             between repeated crashes")
             .default("false"),
-        option("log-level", "DS_LOG_LEVEL", TradeDecision, "LEVEL", "error, warn, info, debug or trace").default("info"),
-        option("log-format", "SYNOD_LOG_FORMAT", TradeDecision, "FORMAT", "text or json")
+        option("log-level", "DS_LOG_LEVEL", Word, "LEVEL", "error, warn, info, debug or trace").default("info"),
+        option("log-format", "SYNOD_LOG_FORMAT", Word, "FORMAT", "text or json")
             .described_default("text on a terminal, else json"),
         option("webhook", "SYNOD_WEBHOOK", Text, "URL", "https:// URL that receives alerts")
             .host_may_set().secret(Secret::UrlPath),
@@ -36,18 +37,20 @@ pub const OPTION_GROUPS: &[(&str, &[OptionSpec])] = &[
         option("rpc-ca", "SYNOD_RPC_CA", PathOrContent, "PATH", "PEM root certificates for the endpoints")
             .described_default("built-in roots"),
         option("confirmations", "SYNOD_CONFIRMATIONS", Integer, "BLOCKS",
-            "Blocks before a membership change takes effect, or an election by three of five voters, or from level 6 by two of three")
+            "Blocks that must confirm a membership change. With an odd number of voters, a leader that a bare \
+             majority has elected on chain waits as long")
             .described_default("12 (chain 31337: 0)"),
         option("stale-after", "SYNOD_STALE_AFTER", Duration, "SECONDS",
             "Send no transactions while the newest block is older").described_default("300 (chain 31337: never)"),
-        option("gas-budget", "SYNOD_GAS_BUDGET", Text, "ETHER", "Most that transactions may cost per day; refills gradually")
+        option("gas-budget", "SYNOD_GAS_BUDGET", Text, "ETHER",
+            "Most ether that transactions may cost per day; the budget refills gradually")
             .default("0.1"),
         option("anchor-contract", "SYNOD_ANCHOR_CONTRACT", Hex, "ADDRESS",
             "Contract that records checkpoints, which limits a rollback of all disks"),
         option("anchor-interval", "SYNOD_ANCHOR_INTERVAL", Duration, "SECONDS",
             "Time between anchors while the log grows").described_default("1h"),
         option("anchor-pause", "SYNOD_ANCHOR_PAUSE", Boolean, "BOOL", "Refuse writes while an anchor is overdue")
-            .described_default("true (chain 31337, or with --anchor-reserve: false)"),
+            .described_default("true (false on chain 31337, or with --anchor-reserve)"),
         option("anchor-reserve", "SYNOD_ANCHOR_RESERVE", Boolean, "BOOL", "Hold back routine anchors while gas is low")
             .default("false"),
     ]),
@@ -60,10 +63,12 @@ pub const OPTION_GROUPS: &[(&str, &[OptionSpec])] = &[
         option("http-keys", "SYNOD_HTTP_KEYS", Words, "ADDRESSES",
             "Accounts that may sign writes, besides the NFT's owner"),
         option("http-rate", "SYNOD_HTTP_RATE", Integer, "COUNT",
-            "Requests per second per IP or key; requests with a credential wait").default("500"),
+            "Requests per second per IP or key. Further ones wait if they have a credential, and are refused \
+             otherwise")
+            .default("500"),
         option("http-names", "SYNOD_HTTP_NAMES", Words, "HOSTS",
             "More names for the Host header and for the certificate of --http-tls cluster"),
-        option("http-tls", "SYNOD_HTTP_TLS", TradeDecision, "MODE",
+        option("http-tls", "SYNOD_HTTP_TLS", Word, "MODE",
             "Serve HTTPS with the attested key: cluster (signed by the cluster's CA) or self (self-signed)"),
         option("http-tls-cert", "SYNOD_HTTP_TLS_CERT", Path, "PATH",
             "PEM certificate chain for HTTPS; reloaded within a minute"),
@@ -76,14 +81,15 @@ pub const OPTION_GROUPS: &[(&str, &[OptionSpec])] = &[
     ("Attested callers", &[
         option("app-kms-roots", "SYNOD_APP_KMS_ROOTS", Words, "HASHES",
             "Identify apps by client certificates under these KMS roots (SHA-256 of each public key; NAME=HASH for a further KMS)"),
-        option("app-ids", "SYNOD_APP_IDS", Words, "IDS", "Apps that need no admission by the owner, or none")
+        option("app-ids", "SYNOD_APP_IDS", Words, "IDS",
+            "Ids of the apps that need no admission by the owner, or the word none")
             .described_default("every app of the default KMS"),
         option("app-rate", "SYNOD_APP_RATE", Integer, "COUNT", "Requests per second per app").described_default("500"),
     ]),
     ("Peer network", &[
         option("host", "DS_HOST", Ip, "IP", "IPv4 address at which peers reach this node")
             .default("127.0.0.1").host_may_set(),
-        option("transport", "SYNOD_TRANSPORT", TradeDecision, "MODE", "auto, udp, or link (TLS over TCP only, for gateways)")
+        option("transport", "SYNOD_TRANSPORT", Word, "MODE", "auto, udp, or link (TLS over TCP only, for gateways)")
             .default("auto"),
         option("gateway", "SYNOD_GATEWAY", Words, "DOMAINS",
             "dstack gateways as DOMAIN[:PORT]; the first serves this node").host_may_set(),
@@ -109,16 +115,20 @@ pub const OPTION_GROUPS: &[(&str, &[OptionSpec])] = &[
             .default("60"),
         option("policy", "SYNOD_POLICY", Path, "PATH", "Policy file that decides which peers to admit")
             .described_default("same code, up-to-date hardware"),
-        option("collateral", "SYNOD_COLLATERAL", Collateral, "SOURCE", "PCCS or PCS URL, file, unix:PATH or agent")
+        option("collateral", "SYNOD_COLLATERAL", Collateral, "SOURCE",
+            "Where to get Intel's certificates and TCB data for checking quotes: a PCCS or PCS URL, a file, unix:PATH \
+             or agent")
             .described_default("from the evidence (simulator: agent)").host_may_set(),
         option("variables-hashes", "SYNOD_VARIABLES_HASHES", Words, "HASHES",
-            "Start only if the variables' secret has one of these hashes; set it in --config"),
+            "Start only if --variables-secret has one of these hashes; set it in --config"),
         option("variables-secret", "SYNOD_VARIABLES_SECRET", Verbatim, "SECRET",
-            "Shows that the host did not write the variables").host_may_set().secret(Secret::Value),
+            "Secret that shows that the owner, and not the host, wrote the node's environment variables")
+            .host_may_set().secret(Secret::Value),
     ]),
     ("Failure detection and elections", &[
-        option("profile", "SYNOD_PROFILE", TradeDecision, "NAME",
-            "Timing defaults: lan (sub-second failover), or seed (slow enough to watch)").default("lan"),
+        option("profile", "SYNOD_PROFILE", Word, "NAME",
+            "Named set of timing defaults: lan fails over within a second, and seed is slow enough to watch")
+            .default("lan"),
         option("heartbeat-interval", "DS_HEARTBEAT_INTERVAL", Duration, "SECONDS",
             "Time between heartbeats; the same on all nodes").described_default("0.1 (seed: 2)"),
         option("heartbeat-timeout", "DS_HEARTBEAT_TIMEOUT", Duration, "SECONDS",
@@ -131,15 +141,15 @@ pub const OPTION_GROUPS: &[(&str, &[OptionSpec])] = &[
             "Healthy time before a higher id takes over as leader").default("30"),
         option("no-preempt", "SYNOD_NO_PREEMPT", Boolean, "BOOL",
             "Keep a healthy leader unless an election is requested").default("false"),
-        option("rollback-tolerance", "SYNOD_ROLLBACK_TOLERANCE", TradeDecision, "N|all",
-            "Stale disks that a cold start survives").described_default("1 (single voter, chain 31337: 0)"),
+        option("rollback-tolerance", "SYNOD_ROLLBACK_TOLERANCE", Word, "N|all",
+            "Stale disks that a cold start survives").described_default("1 (0 with a single voter, or on chain 31337)"),
         option("strict-signing", "SYNOD_STRICT_SIGNING", Boolean, "BOOL",
             "Let signed answers survive one compromised voter of four or six").default("false"),
         option("multicast-retries", "DS_MULTICAST_RETRIES", Integer, "COUNT",
             "Copies of each JOIN and COORDINATOR message").described_default("3"),
     ]),
     ("Trades and the log", &[
-        option("trades", "SYNOD_TRADES", TradeDecision, "MODE", "auto accepts offers; ask waits for the owner")
+        option("trades", "SYNOD_TRADES", Word, "MODE", "auto accepts offers; ask waits for the owner")
             .described_default("ask (chain 31337: auto)"),
         option("offer-ttl", "SYNOD_OFFER_TTL", Duration, "SECONDS", "Lifetime of this node's offers, at most 600")
             .described_default("30"),
@@ -162,7 +172,7 @@ pub const OPTION_GROUPS: &[(&str, &[OptionSpec])] = &[
             "The same for the namespace of each attested application").described_default("16"),
         option("kv-all-apps-quota", "SYNOD_KV_ALL_APPS_QUOTA", Size(MiB), "MIB",
             "Size in MiB at which all applications' namespaces together refuse puts").described_default("256"),
-        option("kv-retention", "SYNOD_KV_RETENTION", TradeDecision, "HISTORY",
+        option("kv-retention", "SYNOD_KV_RETENTION", Word, "HISTORY",
             "History that automatic compaction keeps: space (all that fits), an age, a count such as 10000rev, or off")
             .described_default("space"),
     ]),
@@ -183,7 +193,7 @@ pub const OPTION_GROUPS: &[(&str, &[OptionSpec])] = &[
             "Accept quotes under this simulator root, as SIMULATED"),
         option("insecure-unattested-peers", "SYNOD_INSECURE_UNATTESTED_PEERS", Boolean, "BOOL",
             "Admit UNATTESTED nodes, for dstack's own simulator").default("false"),
-        option("node-name", "SYNOD_NODE_NAME", TradeDecision, "NAME", "Distinguishes nodes that share one guest agent"),
+        option("node-name", "SYNOD_NODE_NAME", Word, "NAME", "Distinguishes nodes that share one guest agent"),
     ]),
 ];
 
