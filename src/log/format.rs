@@ -3,6 +3,7 @@
 
 pub mod audit;
 pub mod entry;
+pub mod hashed;
 pub mod level;
 pub mod record;
 pub mod repair;

@@ -9,6 +9,7 @@ pub mod schedule;
 pub(crate) mod signatures;
 
 use crate::archive::Archive;
+use crate::format::hashed::Hashed;
 use crate::format::snapshot::{
     Decoded, SnapshotError, SnapshotHeader, SnapshotId, VERSION_INTERLEAVED,
 };
@@ -20,7 +21,6 @@ use crate::storage::folder::{Directory, Folder};
 use crate::storage::space::DiskSpace;
 use crate::storage::{io_errors, is_damage};
 use crate::util::lock;
-use checksums::Checksummer;
 use damaged::DamagedSnapshot;
 use file::{Draft, Partial, Reader, SnapshotFile, read_prefix};
 use queue::{Queue, Ticket};
@@ -136,9 +136,9 @@ impl Snapshots {
     pub(crate) fn ensure_checksums(&self) {
         let recorded = checksums::load(&*self.folder).map(|(id, _)| id);
         if let Some(file) = self.newest().filter(|it| Some(it.id) != recorded)
-            && let Ok(computed) = Checksummer::after(file.reader())
+            && let Ok(computed) = Hashed::after(file.reader(), ())
         {
-            checksums::store(&*self.folder, file.id, &computed.finish());
+            checksums::store(&*self.folder, file.id, &computed.finish().1);
         }
     }
 
@@ -216,7 +216,7 @@ impl Snapshots {
 
     /// Begins a snapshot. There must be only one draft at a time.
     pub fn draft(&self) -> Draft {
-        Draft::new(self.folder.open(DRAFT))
+        Draft::create(self.folder.open(DRAFT))
     }
 
     /// Makes a draft the newest snapshot. `previous` is the index at which the one before it was due.
@@ -229,7 +229,7 @@ impl Snapshots {
     ) -> io::Result<()> {
         // Other members may ask for it before it is durable, and even if it cannot be stored.
         self.remember(id);
-        let committed = draft.finish(id, header).and_then(|file| {
+        let committed = draft.into_file(id, header).and_then(|file| {
             self.sync_referenced_files()?;
             let (name, _renaming) = (name_of(&file)?, lock(&self.renaming));
             self.folder.rename(DRAFT, name)?;
@@ -262,7 +262,7 @@ impl Snapshots {
 
     /// Opens the file for a transfer. It continues an earlier transfer of the same snapshot, and replaces any other.
     pub(crate) fn receive(&self, id: SnapshotId) -> io::Result<Partial> {
-        self.with_space(Partial::resume(self.folder.open(PARTIAL)?, id)?)
+        self.with_space(Partial::resume(self.folder.open(PARTIAL)?.into(), id)?)
     }
 
     fn with_space(&self, partial: Partial) -> io::Result<Partial> {
@@ -305,7 +305,7 @@ impl Snapshots {
 
     /// Opens the file for a peer's copy of the damaged snapshot.
     pub(crate) fn begin_copy(&self, id: SnapshotId) -> io::Result<Partial> {
-        self.with_space(Partial::empty(self.folder.open(COPY)?, id)?)
+        self.with_space(Partial::empty(self.folder.open(COPY)?.into(), id)?)
     }
 
     /// Renames a verified copy over the damaged file of a running log, unless a newer snapshot has replaced that.

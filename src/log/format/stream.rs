@@ -1,6 +1,6 @@
-//! Postcard over a stream, with a SHA-256 of all its bytes. Memory is bounded by a buffer and the largest single value.
+//! Postcard over a stream. The decoder also hashes its input. Memory is bounded by a buffer and the largest single value.
 
-use super::sha256::{Sha256, StreamHasher};
+use super::sha256::StreamHasher;
 use postcard::{de_flavors, ser_flavors};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -16,8 +16,6 @@ const SIZE_HINT_MAX: usize = 2 << 20;
 pub struct Encoder<'a> {
     output: &'a mut dyn Write,
     buffer: Vec<u8>,
-    digest: Sha256,
-    len: u64,
     /// Postcard's error type cannot carry it.
     error: Option<io::Error>,
 }
@@ -27,8 +25,6 @@ impl<'a> Encoder<'a> {
         Self {
             output,
             buffer: Vec::with_capacity(BUFFER_LEN),
-            digest: Sha256::new(),
-            len: 0,
             error: None,
         }
     }
@@ -39,16 +35,13 @@ impl<'a> Encoder<'a> {
         encoded.map_err(|why| self.error.take().unwrap_or_else(|| io::Error::other(why)))
     }
 
-    /// Returns the length and the hash of the stream.
-    pub(crate) fn finish(mut self) -> io::Result<(u64, Hash)> {
+    /// Writes the buffered bytes.
+    pub(crate) fn finish(mut self) -> io::Result<()> {
         self.drain()?;
-        self.output.flush()?;
-        Ok((self.len, self.digest.finish()))
+        self.output.flush()
     }
 
     fn drain(&mut self) -> io::Result<()> {
-        self.digest.update(&self.buffer);
-        self.len += self.buffer.len() as u64;
         self.output.write_all(&self.buffer)?;
         self.buffer.clear();
         Ok(())
@@ -260,15 +253,18 @@ mod tests {
         let mut encoder = Encoder::new(&mut written);
         encoder.put(&sample).unwrap();
         assert!(encoder.buffer.capacity() <= 2 * BUFFER_LEN);
-        let (len, hash) = encoder.finish().unwrap();
+        encoder.finish().unwrap();
         assert!(written == extend(Vec::new(), &sample));
-        assert_eq!(hash, Hash(sha2::Sha256::digest(&written).into()));
+        let hash = Hash(sha2::Sha256::digest(&written).into());
 
         let mut input = &written[..];
         let mut decoder = Decoder::new(&mut input);
         assert!(decoder.take::<Sample>().unwrap() == sample);
         let end = decoder.finish().unwrap();
-        assert_eq!((end.len, end.hash, end.trailing), (len, hash, 0));
+        assert_eq!(
+            (end.len, end.hash, end.trailing),
+            (written.len() as u64, hash, 0)
+        );
     }
 
     #[test]

@@ -2,6 +2,7 @@
 
 use super::{Section, State};
 use crate::fencing::check_voters;
+use crate::format::hashed::Hashed;
 use crate::format::level::FeatureLevel;
 use crate::format::snapshot::{
     Decoded, SnapshotError, SnapshotHeader, SnapshotId, VERSION_INTERLEAVED, VERSION_SECTIONS,
@@ -22,13 +23,19 @@ pub(crate) struct View {
 impl View {
     /// Writes snapshot version 3.
     pub(crate) fn write_to(&self, output: &mut dyn Write) -> io::Result<SnapshotId> {
+        self.write_hashed(&mut Hashed::new(output))
+    }
+
+    /// Writes snapshot version 3 to an empty output that hashes it anyway, such as a draft.
+    pub(crate) fn write_hashed(&self, output: &mut Hashed<impl Write>) -> io::Result<SnapshotId> {
         let mut encoder = Encoder::new(output);
         encoder.put(&(VERSION_SECTIONS, self.log.level, &self.header))?;
         encoder.put(&(&self.log, self.sections.len()))?;
         for section in &self.sections {
             section(&mut encoder)?;
         }
-        let (len, hash) = encoder.finish()?;
+        encoder.finish()?;
+        let (len, hash) = output.summary();
         Ok(self.header.id(len, hash))
     }
 }
@@ -59,10 +66,12 @@ impl State {
         if !self.is_interleaved() {
             return self.view(header.clone()).write_to(output);
         }
-        let mut encoder = Encoder::new(output);
+        let mut output = Hashed::new(output);
+        let mut encoder = Encoder::new(&mut output);
         encoder.put(&(VERSION_INTERLEAVED, header))?;
         self.machines[0].save_interleaved(&mut encoder, &self.log)?;
-        let (len, hash) = encoder.finish()?;
+        encoder.finish()?;
+        let (len, hash) = output.summary();
         Ok(header.id(len, hash))
     }
 

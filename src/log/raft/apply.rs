@@ -216,7 +216,7 @@ impl Applier {
             .queue
             .push(Job::new(previous, index, move || {
                 let mut draft = snapshots.draft();
-                let (encoded, header) = (view.write_to(&mut draft), view.header.clone());
+                let (encoded, header) = (view.write_hashed(&mut draft), view.header.clone());
                 if let Ok(id) = &encoded
                     && view.log.level >= FeatureLevel::V2
                 {
@@ -242,7 +242,7 @@ impl Applier {
         };
         self.snapshots.queue.push(Job::new(index, index, move || {
             let mut draft = snapshots.draft();
-            let encoded = view.write_to(&mut draft);
+            let encoded = view.write_hashed(&mut draft);
             commit(&snapshots, draft, encoded, view.header.clone(), previous);
             drop(ticket);
         }));

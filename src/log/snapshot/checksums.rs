@@ -2,60 +2,15 @@
 //! a repair: the snapshot's hash decides whether the result is right.
 
 use crate::format::extend;
+use crate::format::hashed::Checksum;
 use crate::format::sha256::Sha256;
 use crate::format::snapshot::SnapshotId;
 use crate::storage::folder::Folder;
-use std::io::{self, Read, Write};
+use std::io::Read;
 
 /// The SHA-256 of the rest, the version, and then the id and the checksums in postcard.
 pub(super) const FILE: &str = "checksums";
 const VERSION: u8 = 1;
-pub(super) const BLOCK_LEN: usize = 4 << 10;
-
-/// The first bytes of a block's SHA-256.
-pub(super) type Checksum = [u8; 8];
-
-pub(super) fn checksum(parts: &[&[u8]]) -> Checksum {
-    let hash = Sha256::of(parts);
-    std::array::from_fn(|at| hash.0[at])
-}
-
-/// Computes the checksums of a stream.
-#[derive(Default)]
-pub(super) struct Checksummer {
-    complete: Vec<Checksum>,
-    block: Vec<u8>,
-}
-
-impl Checksummer {
-    pub(super) fn after(mut input: impl Read) -> io::Result<Self> {
-        let mut checksummer = Self::default();
-        io::copy(&mut input, &mut checksummer).map(|_| checksummer)
-    }
-
-    pub(super) fn finish(mut self) -> Vec<Checksum> {
-        if !self.block.is_empty() {
-            self.complete.push(checksum(&[&self.block]));
-        }
-        self.complete
-    }
-}
-
-impl Write for Checksummer {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let len = bytes.len().min(BLOCK_LEN - self.block.len());
-        self.block.extend_from_slice(&bytes[..len]);
-        if self.block.len() == BLOCK_LEN {
-            self.complete.push(checksum(&[&self.block]));
-            self.block.clear();
-        }
-        Ok(len)
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
-}
 
 /// `None` if the file is missing, unreadable or damaged.
 pub(super) fn load(folder: &dyn Folder) -> Option<(SnapshotId, Vec<Checksum>)> {

@@ -1,11 +1,13 @@
 //! A snapshot that a start has found damaged or missing, and how its blocks are rebuilt from several damaged copies.
 
-use super::checksums::{BLOCK_LEN, Checksum, checksum};
 use super::file::HASH_LEN;
+use crate::format::hashed::{BLOCK_LEN, Checksum, checksum};
+use crate::format::sha256::Sha256;
 use crate::format::snapshot::SnapshotId;
 use crate::storage::disk::Span;
 use crate::storage::folder::Page;
 use crate::util::to_usize;
+use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
 use synod_wire::Hash;
@@ -56,116 +58,148 @@ impl DamagedSnapshot {
         }
     }
 
-    /// Begins to rebuild the part at this offset, with this node's own copy of it.
-    pub(crate) fn part(&self, id: SnapshotId, offset: u64) -> io::Result<Part> {
+    /// Begins to rebuild the part at this offset, with this node's own copy of it. `before` has hashed the earlier parts.
+    pub(crate) fn part(&self, id: SnapshotId, offset: u64, before: Sha256) -> io::Result<Part> {
         let own = self.read(offset, PART_LEN.min(id.len - offset))?;
         let recorded = self.checksums.as_ref().filter(|(of, _)| *of == id);
-        let first = to_usize(offset) / BLOCK_LEN;
-        let block = |number| Block {
-            checksum: recorded.and_then(|(_, all)| all.get(number).copied()),
-            copies: Vec::new(),
-            verified: None,
-        };
-        let numbers = first..first + own.len().div_ceil(BLOCK_LEN);
-        let mut part = Part {
-            len: own.len() as u64,
-            blocks: numbers.map(block).collect(),
-        };
-        part.add(&own);
-        Ok(part)
+        let checksums = recorded.and_then(|(_, all)| all.get(to_usize(offset) / BLOCK_LEN..));
+        Ok(Part::new(&own, checksums.unwrap_or_default(), before))
     }
 }
 
-/// Consecutive blocks of a snapshot, with the copies that have been read so far.
+/// Consecutive blocks of a snapshot. They are rebuilt in order, because each checksum also covers the earlier blocks.
 pub(crate) struct Part {
     pub len: u64,
-    blocks: Vec<Block>,
+    rebuilt: Vec<u8>,
+    /// Has hashed the snapshot up to the end of `rebuilt`.
+    digest: Sha256,
+    /// The blocks after `rebuilt`.
+    pending: VecDeque<Block>,
 }
 
 struct Block {
     checksum: Option<Checksum>,
     copies: Vec<Vec<u8>>,
-    verified: Option<Vec<u8>>,
+    /// The number of copies that have been compared with the checksum.
+    tried: usize,
 }
 
 impl Part {
+    fn new(own: &[u8], checksums: &[Checksum], before: Sha256) -> Self {
+        let block = |number: usize| Block {
+            checksum: checksums.get(number).copied(),
+            copies: Vec::new(),
+            tried: 0,
+        };
+        let mut part = Self {
+            len: own.len() as u64,
+            rebuilt: Vec::with_capacity(own.len()),
+            digest: before,
+            pending: (0..own.len().div_ceil(BLOCK_LEN)).map(block).collect(),
+        };
+        part.add(own);
+        part
+    }
+
     /// Takes another copy of the whole part. Any of its bytes may be wrong.
     pub(crate) fn add(&mut self, copy: &[u8]) {
         if copy.len() as u64 == self.len {
-            let pairs = self.blocks.iter_mut().zip(copy.chunks(BLOCK_LEN));
-            pairs.for_each(|(block, copy)| block.add(copy));
+            let copies = copy[self.rebuilt.len()..].chunks(BLOCK_LEN);
+            for (block, copy) in self.pending.iter_mut().zip(copies) {
+                block.copies.push(copy.to_vec());
+            }
+            self.advance(Block::find);
         }
     }
 
     pub(crate) fn is_verified(&self) -> bool {
-        self.blocks.iter().all(|it| it.verified.is_some())
+        self.pending.is_empty()
     }
 
     /// The most likely content. `None` if the copies do not suffice for some block.
-    pub(crate) fn finish(self) -> Option<Vec<u8>> {
-        let blocks = self.blocks.into_iter().map(Block::finish);
-        Some(blocks.collect::<Option<Vec<_>>>()?.concat())
+    pub(crate) fn finish(mut self) -> Option<Vec<u8>> {
+        self.advance(|block, before| block.find(before).or_else(|| block.majority(before)));
+        self.pending.is_empty().then_some(self.rebuilt)
+    }
+
+    /// Rebuilds the pending blocks up to the first one for which `rebuild` fails.
+    fn advance(&mut self, rebuild: impl Fn(&mut Block, &Sha256) -> Option<Vec<u8>>) {
+        while let Some(block) = self.pending.front_mut()
+            && let Some(bytes) = rebuild(block, &self.digest)
+        {
+            self.digest.update(&bytes);
+            self.rebuilt.extend(bytes);
+            self.pending.pop_front();
+        }
     }
 }
 
 impl Block {
-    fn add(&mut self, copy: &[u8]) {
-        if let Some(expected) = self.checksum.filter(|_| self.verified.is_none()) {
-            let mut pairs = (self.copies.iter()).flat_map(|it| [(&it[..], copy), (copy, &it[..])]);
-            self.verified = match checksum(&[copy]) == expected {
-                true => Some(copy.to_vec()),
-                false => pairs.find_map(|(head, tail)| splice(head, tail, expected)),
-            };
-        }
-        self.copies.push(copy.to_vec());
+    /// Looks for a copy that matches the checksum, or else for a splice of two copies.
+    fn find(&mut self, before: &Sha256) -> Option<Vec<u8>> {
+        let expected = self.checksum?;
+        let matches = |parts: &[&[u8]]| checksum(before, parts) == expected;
+        let untried = std::mem::replace(&mut self.tried, self.copies.len())..self.copies.len();
+        let whole = self.copies[untried.clone()]
+            .iter()
+            .find(|it| matches(&[it]));
+        let mut pairs = untried.flat_map(|at| {
+            let copy = &self.copies[at];
+            (self.copies[..at].iter()).flat_map(move |it| [(it, copy), (copy, it)])
+        });
+        whole
+            .cloned()
+            .or_else(|| pairs.find_map(|(head, tail)| splice(head, tail, matches)))
     }
 
-    /// A block that is not verified takes each byte from most of its copies.
-    fn finish(self) -> Option<Vec<u8>> {
-        let Self {
-            checksum: expected,
-            copies,
-            verified,
-        } = self;
+    /// Takes each byte from most of the copies, of which there must be three.
+    fn majority(&self, before: &Sha256) -> Option<Vec<u8>> {
+        let copies = &self.copies;
         let most_common = |at: usize| {
             let count = |byte: &u8| copies.iter().filter(|it| it[at] == *byte).count();
             copies.iter().map(|it| it[at]).max_by_key(count)
         };
-        verified.or_else(|| {
-            let bytes: Vec<u8> = (0..copies.get(2)?.len()).filter_map(most_common).collect();
-            let may_match = expected.is_none_or(|it| checksum(&[&bytes]) == it);
-            may_match.then_some(bytes)
-        })
+        let bytes: Vec<u8> = (0..copies.get(2)?.len()).filter_map(most_common).collect();
+        let may_match = self
+            .checksum
+            .is_none_or(|it| checksum(before, &[&bytes]) == it);
+        may_match.then_some(bytes)
     }
 }
 
-/// The start of one copy and the end of another, if that has the checksum. Two copies can be damaged in the same block.
-fn splice(head: &[u8], tail: &[u8], expected: Checksum) -> Option<Vec<u8>> {
+/// The start of one copy and the end of another, if that matches. Two copies can be damaged in the same block.
+fn splice(head: &[u8], tail: &[u8], matches: impl Fn(&[&[u8]]) -> bool) -> Option<Vec<u8>> {
     let differences = (0..head.len()).filter(|at| head[*at] != tail[*at]);
     let mut splices = differences.map(|at| [&head[..at], &tail[at..]]);
-    Some(splices.find(|it| checksum(it) == expected)?.concat())
+    Some(splices.find(|it| matches(it))?.concat())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::format::hashed::Hashed;
 
-    /// Each copy has zeros in its ranges.
-    fn is_rebuilt(has_checksum: bool, damage: &[&[(usize, usize)]]) -> bool {
-        let intact = Vec::from_iter((1..=200).cycle().take(BLOCK_LEN));
-        let mut block = Block {
-            checksum: has_checksum.then(|| checksum(&[&intact])),
-            copies: Vec::new(),
-            verified: None,
-        };
-        for ranges in damage {
-            let mut copy = intact.clone();
+    /// Rebuilds two and a half blocks that follow an intact one. Each copy has zeros in its ranges.
+    fn is_rebuilt(has_checksums: bool, damage: &[&[(usize, usize)]]) -> bool {
+        let snapshot = Vec::from_iter((1..=200).cycle().take(7 * BLOCK_LEN / 2));
+        let (earlier, intact) = snapshot.split_at(BLOCK_LEN);
+        let mut checksums = Hashed::after(&snapshot[..], ())
+            .unwrap()
+            .finish()
+            .1
+            .split_off(1);
+        checksums.retain(|_| has_checksums);
+        let mut copies = damage.iter().map(|ranges| {
+            let mut copy = intact.to_vec();
             ranges.iter().for_each(|(a, b)| copy[*a..*b].fill(0));
-            block.add(&copy);
-        }
-        let rebuilt = block.finish();
-        assert!(!has_checksum || rebuilt.as_ref().is_none_or(|it| *it == intact));
-        rebuilt == Some(intact)
+            copy
+        });
+        let before = Hashed::after(earlier, ()).unwrap().digest();
+        let mut part = Part::new(&copies.next().unwrap(), &checksums, before);
+        copies.for_each(|copy| part.add(&copy));
+        let rebuilt = part.finish();
+        assert!(!has_checksums || rebuilt.as_ref().is_none_or(|it| it == intact));
+        rebuilt.is_some_and(|it| it == intact)
     }
 
     #[test]
@@ -177,5 +211,18 @@ mod tests {
         assert!(is_rebuilt(true, &scattered) && is_rebuilt(false, &scattered));
         assert!(!is_rebuilt(false, &scattered[..2]));
         assert!(!is_rebuilt(true, &[&[(0, 9)], &[(8, 20)], &[(8, 9)]]));
+    }
+
+    #[test]
+    fn a_block_keeps_its_good_copy_while_an_earlier_block_waits_for_one() {
+        let (first, later) = ((0, 9), (BLOCK_LEN, BLOCK_LEN * 5 / 2));
+        assert!(is_rebuilt(true, &[&[first], &[first, later], &[later]]));
+        // Only a majority rebuilds the first block here, after all copies have arrived.
+        let scattered: [&[_]; 3] = [
+            &[(0, 1), (9, 10)],
+            &[(1, 2), (8, 9), later],
+            &[(2, 3), (7, 8), later],
+        ];
+        assert!(is_rebuilt(true, &scattered));
     }
 }

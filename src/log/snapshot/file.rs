@@ -1,6 +1,7 @@
 //! A snapshot on disk: its SHA-256, then its bytes. A file is open for reading, being written, or being received.
 
-use super::checksums::{Checksum, Checksummer};
+use crate::format::hashed::{Checksum, Hashed};
+use crate::format::sha256::Sha256;
 use crate::format::snapshot::{SnapshotHeader, SnapshotId};
 use crate::storage::folder::Page;
 use crate::util::to_usize;
@@ -107,69 +108,75 @@ impl Read for Reader {
 struct Appender {
     page: Arc<dyn Page>,
     len: u64,
-    checksummer: Checksummer,
 }
 
 impl Appender {
-    fn empty(page: Box<dyn Page>) -> io::Result<Self> {
+    fn empty(page: Arc<dyn Page>) -> io::Result<Self> {
         page.clear()?;
-        Self::after(page.into(), 0)
-    }
-
-    /// Continues after the first `len` bytes.
-    fn after(page: Arc<dyn Page>, len: u64) -> io::Result<Self> {
-        Ok(Self {
-            checksummer: Checksummer::after(Reader::new(&page, len))?,
-            page,
-            len,
-        })
+        Ok(Self { page, len: 0 })
     }
 
     /// Makes the complete file durable.
-    fn finish(self, id: SnapshotId, header: SnapshotHeader) -> io::Result<SnapshotFile> {
+    fn finish(
+        self,
+        id: SnapshotId,
+        header: SnapshotHeader,
+        checksums: Vec<Checksum>,
+    ) -> io::Result<SnapshotFile> {
         self.page.sync()?;
         let mut file = SnapshotFile::new(self.page, id, header);
-        file.checksums = self.checksummer.finish();
+        file.checksums = checksums;
         Ok(file)
     }
+}
 
-    fn append(&mut self, mut bytes: &[u8]) -> io::Result<()> {
-        self.checksummer.write_all(bytes)?;
-        while !bytes.is_empty() {
-            let room = to_usize(SYNC_BYTES - self.len % SYNC_BYTES);
-            let (part, rest) = bytes.split_at(room.min(bytes.len()));
-            self.page.put(HASH_LEN + self.len, part)?;
-            self.len += part.len() as u64;
-            if part.len() == room {
-                self.page.sync()?;
-                self.page.uncache(self.len - SYNC_BYTES, SYNC_BYTES);
-            }
-            bytes = rest;
+impl Write for Appender {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let free = to_usize(SYNC_BYTES - self.len % SYNC_BYTES);
+        let part = &bytes[..free.min(bytes.len())];
+        self.page.put(HASH_LEN + self.len, part)?;
+        let end = self.len + part.len() as u64;
+        if part.len() == free {
+            self.page.sync()?;
+            self.page.uncache(end - SYNC_BYTES, SYNC_BYTES);
         }
+        self.len = end;
+        Ok(part.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
         Ok(())
     }
 }
 
-/// A snapshot that this node is writing. A disk error is kept until the end, because the node needs the snapshot's
-/// length for its schedule and its hash for other members even when the disk is full.
-pub struct Draft(io::Result<Appender>);
+/// A snapshot that this node is writing.
+pub(crate) type Draft = Hashed<DraftFile>;
+
+/// The file of a [`Draft`]. A disk error is kept until the end, because the node needs the snapshot's length for its
+/// schedule and its hash for other members even when the disk is full.
+pub struct DraftFile(io::Result<Appender>);
 
 impl Draft {
-    pub(super) fn new(page: io::Result<Box<dyn Page>>) -> Self {
-        Self(page.and_then(Appender::empty))
+    pub(super) fn create(page: io::Result<Box<dyn Page>>) -> Self {
+        Self::new(DraftFile(page.map(Arc::from).and_then(Appender::empty)))
     }
 
-    pub(super) fn finish(self, id: SnapshotId, header: SnapshotHeader) -> io::Result<SnapshotFile> {
-        let file = self.0?;
+    pub(super) fn into_file(
+        self,
+        id: SnapshotId,
+        header: SnapshotHeader,
+    ) -> io::Result<SnapshotFile> {
+        let (DraftFile(file), checksums) = self.finish();
+        let file = file?;
         file.page.put(0, &id.hash.0)?;
-        file.finish(id, header)
+        file.finish(id, header, checksums)
     }
 }
 
-impl Write for Draft {
+impl Write for DraftFile {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if let Ok(file) = &mut self.0
-            && let Err(why) = file.append(bytes)
+            && let Err(why) = file.write_all(bytes)
         {
             self.0 = Err(why);
         }
@@ -184,31 +191,37 @@ impl Write for Draft {
 /// A snapshot that this node is receiving.
 pub(crate) struct Partial {
     pub id: SnapshotId,
-    file: Appender,
+    file: Hashed<Appender>,
     /// Tells a [`Follower`] each new length.
     follower: Option<mpsc::Sender<u64>>,
 }
 
 impl Partial {
-    fn new(id: SnapshotId, file: Appender) -> Self {
+    fn new(id: SnapshotId, file: Hashed<Appender>) -> Self {
         let follower = None;
         Self { id, file, follower }
     }
 
-    pub(super) fn empty(page: Box<dyn Page>, id: SnapshotId) -> io::Result<Self> {
+    pub(super) fn empty(page: Arc<dyn Page>, id: SnapshotId) -> io::Result<Self> {
         let file = Appender::empty(page)?;
         file.page.put(0, &id.hash.0)?;
-        Ok(Self::new(id, file))
+        Ok(Self::new(id, Hashed::new(file)))
     }
 
     /// Keeps the synced part of an earlier transfer of the same snapshot. A power failure may have torn the rest.
-    pub(super) fn resume(page: Box<dyn Page>, id: SnapshotId) -> io::Result<Self> {
+    pub(super) fn resume(page: Arc<dyn Page>, id: SnapshotId) -> io::Result<Self> {
         match read_prefix(&*page) {
             Ok((hash, len)) if hash == id.hash && len <= id.len => {
                 let len = len.saturating_sub(1) / SYNC_BYTES * SYNC_BYTES;
-                let page: Arc<dyn Page> = page.into();
-                let kept = Appender::after(Arc::clone(&page), len);
-                Ok(Self::new(id, kept.or_else(|_| Appender::after(page, 0))?))
+                let appender = |len| Appender {
+                    page: Arc::clone(&page),
+                    len,
+                };
+                let kept = Hashed::after(Reader::new(&page, len), appender(len));
+                Ok(Self::new(
+                    id,
+                    kept.unwrap_or_else(|_| Hashed::new(appender(0))),
+                ))
             }
             Ok(_) | Err(_) => Self::empty(page, id),
         }
@@ -216,13 +229,19 @@ impl Partial {
 
     /// The number of bytes that have arrived.
     pub(crate) fn offset(&self) -> u64 {
-        self.file.len
+        self.file.output.len
+    }
+
+    /// A hasher that has read the bytes that have arrived.
+    pub(crate) fn digest(&self) -> Sha256 {
+        self.file.digest()
     }
 
     pub(crate) fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
-        self.file.append(bytes)?;
+        self.file.write_all(bytes)?;
+        let len = self.offset();
         // A follower that has stopped needs no more lengths.
-        self.follower.take_if(|it| it.send(self.file.len).is_err());
+        self.follower.take_if(|it| it.send(len).is_err());
         Ok(())
     }
 
@@ -239,12 +258,13 @@ impl Partial {
 
     /// As [`SnapshotFile::reader`].
     pub(crate) fn reader(&self) -> Reader {
-        Reader::new(&self.file.page, self.file.len)
+        Reader::new(&self.file.output.page, self.offset())
     }
 
     /// Makes the complete file durable. `header` must have been decoded from it.
     pub(crate) fn finish(self, header: SnapshotHeader) -> io::Result<SnapshotFile> {
-        self.file.finish(self.id, header)
+        let (file, checksums) = self.file.finish();
+        file.finish(self.id, header, checksums)
     }
 }
 

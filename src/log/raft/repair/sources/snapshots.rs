@@ -104,7 +104,8 @@ impl Sources<'_> {
         let mut copy = run_blocking(move || snapshots.begin_copy(id)).await?;
         while copy.offset() < id.len {
             let (hash, offset, damaged) = (id.hash, copy.offset(), Arc::clone(damaged));
-            let (mut part, mut at) = (run_blocking(move || damaged.part(id, offset)).await?, 0);
+            let (before, mut at) = (copy.digest(), 0);
+            let mut part = run_blocking(move || damaged.part(id, offset, before)).await?;
             while !part.is_verified() && self.has(at).await {
                 let len = part.len;
                 let fetched = self.fetch(at, Fetch::AnyCopy { hash, offset, len }, len);
