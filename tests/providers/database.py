@@ -54,7 +54,8 @@ def failovers(site: Site) -> None:
     assert PSQL_17.exists(), f"{PSQL_17} does not exist. `.ci/full providers` installs it"
     os.environ["PATH"] += f":{ROOT}/target/seaweedfs/bin"
     text = (ROOT / "examples/postgres/compose.yaml").read_text()
-    Path("db.yaml").write_text(text.replace("postgres:17", f"postgres:17@sha256:{'c' * 64}") + f"  engine: {ENGINE}\n")
+    pinned = text.replace("postgres:17", f"postgres:17@sha256:{'c' * 64}")
+    Path("db.yaml").write_text(f"{pinned}x-synod:\n  engine: {ENGINE}\n")
     Path("db.env").write_text(f"POSTGRES_PASSWORD={PASSWORD}\n")
     Path("bucket.key").write_text(f"{seaweedfs.KEY_ID}:{seaweedfs.SECRET}")
     url = f"https://rpc1.test:{gateway.BUCKET_PORT}/{seaweedfs.NAME}"
