@@ -100,8 +100,14 @@ impl Application<'_> {
         copy: &str,
         status: &CopyStatus,
     ) -> Result<()> {
-        if self.needs_snapshot(status) {
-            let taken = self.take_snapshot(&self.address()?, copy, status).await;
+        let (needs_snapshot, address) = (self.needs_snapshot(status), self.address()?);
+        // The address has the earlier root too, until the application has served under the new one.
+        let has_new_root = address.kms_roots.len() > 1;
+        if needs_snapshot && has_new_root && status.state == CopyState::Frozen {
+            // The nodes refuse the old root's certificates, so this copy will never commit again.
+            say!("        took no volume snapshot, because the new KMS root has frozen {copy}");
+        } else if needs_snapshot {
+            let taken = self.take_snapshot(&address, copy, status).await;
             let taken = taken.with_context(|| {
                 format!(
                     "{copy} keeps the old version, because no volume snapshot could be taken. To upgrade without that \
