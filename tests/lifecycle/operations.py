@@ -300,7 +300,8 @@ def lose_every_disk(world: World) -> None:
     world.stop()
     for disk in [*FILES.glob("simulator/vms/*/data"), *FILES.glob("simulator/docker/*")]:
         shutil.rmtree(disk)
-    assert "notes WAITS for an approval" in deployment.apply("--restore=last.backup")
+    # A scheduled backup may have followed this one.
+    assert "notes WAITS for an approval" in deployment.apply("--restore=last.backup", "--discard-newer-writes")
     assert "app notes" in run(deployment.program, "check", f"--deployment={FILES}", code=1, with_errors=True)
     world.notes.approve()
     world.notes.services[0].start()
