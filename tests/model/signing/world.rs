@@ -1,9 +1,9 @@
 //! The state of the model: the chain, the honest sessions and their logs, and the copies of one application.
 
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 /// The sessions that the contract lists.
-pub type Voters = SmallVec<[Id; 8]>;
+pub type Voters = SmallVec<Id, 8>;
 /// A session's index in [`World::sessions`]. The liar's sessions come first.
 pub type Id = u8;
 /// A write's index in [`World::writes`].
@@ -19,11 +19,11 @@ pub enum Entry {
 
 /// Equal entries have equal hashes, so the liar can rebuild any history. It can also pad one to any size.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct History(pub SmallVec<[Entry; 12]>);
+pub struct History(pub SmallVec<Entry, 12>);
 
 impl History {
     pub fn first() -> Self {
-        Self(smallvec![Entry::List(0)])
+        Self(SmallVec::from([Entry::List(0)]))
     }
 
     pub fn with(&self, entries: impl IntoIterator<Item = Entry>) -> Self {
@@ -157,7 +157,7 @@ impl World {
     }
 
     /// The writes after `earlier` that lead to `write`, if it descends from that.
-    pub fn path(&self, earlier: WriteId, mut write: WriteId) -> Option<SmallVec<[WriteId; 8]>> {
+    pub fn path(&self, earlier: WriteId, mut write: WriteId) -> Option<SmallVec<WriteId, 8>> {
         let mut path = SmallVec::new();
         while write > earlier {
             path.insert(0, write);
