@@ -56,6 +56,9 @@ class Notes(Workload):
         statuses = json.loads(self._deployment.synod("app", "status", "notes", "--json"))
         return {name: it["state"] for name, it in statuses.items()}
 
+    def snapshots(self) -> list[int]:
+        return [it["number"] for it in json.loads(self._deployment.synod("app", "snapshots", "notes", "--json"))]
+
     def crash_serving_copy(self) -> None:
         (name,) = (name for name, state in self.states().items() if state == "serving")
         (file,) = (it for it in (FILES / docker.PROJECTS).glob("*/pid") if it.parent.name.rpartition("-")[0] == name)

@@ -94,8 +94,10 @@ def rotate_keys(world: World, _: Random) -> None:
     world.deployment.apply("--restart-all", code=3 if world.notes else 0)
     world.deployment.announced("Reboot")
     if world.notes:
+        (number,) = re.findall(r"Took volume snapshot (\d+) of notes", world.deployment.plan)
         world.notes.approve()
         world.deployment.apply()
+        assert int(number) in world.notes.snapshots(), f"volume snapshot {number} has not survived the rotation"
     # A rotation is a cold start, which only the running copy can accept.
     world.guestbook.check()
     world.reboot_guests()

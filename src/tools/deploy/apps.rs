@@ -14,6 +14,7 @@ mod observe;
 mod plan;
 mod release;
 mod site;
+mod snapshot;
 mod state;
 mod summary;
 #[cfg(test)]

@@ -174,6 +174,9 @@ pub(super) struct Application {
     /// Set from the start of an upgrade until a version serves.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub upgrade: Option<Upgrade>,
+    /// The new KMS root for which a volume snapshot was taken, while the nodes still accepted the old root.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub snapshot_for_root: Option<String>,
 }
 
 /// How an application was before its upgrade.

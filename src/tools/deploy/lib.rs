@@ -240,18 +240,18 @@ async fn converge_all(
         chain: None,
         release: None,
     };
-    let wallet = converge(site.options, cluster, site.ground, wallet, upkeep).await?;
+    let wallet = converge(site, cluster, wallet, upkeep).await?;
     site.converge(wallet).await
 }
 
 /// Returns the key, if it has been opened.
 async fn converge<'a>(
-    options: &Options<'_>,
+    site: &apps::Site<'a>,
     mut cluster: Cluster<'a>,
-    ground: &'a Ground,
     wallet: Option<Arc<Wallet>>,
     upkeep: &Upkeep,
 ) -> Result<Option<Arc<Wallet>>> {
+    let (options, ground) = (site.options, site.ground);
     let (spec, folder, owner) = (cluster.spec, cluster.folder, cluster.owner);
     cluster.journal.share_signed_nonce(folder);
     payer::await_interrupted(ground, &cluster.journal, owner).await?;
@@ -291,6 +291,8 @@ async fn converge<'a>(
     let never_asks = options.never_asks;
     let question = restore::question(options);
     confirmed(question, never_asks || steps == [Step::Publish])?;
+    let approver = signer.as_ref().map(|it| &*it.wallet);
+    site.snapshot_before_rotation(&steps, approver).await?;
     prepare(&mut cluster)?;
     let mut run = apply::Run {
         cluster,

@@ -2,23 +2,15 @@
 
 use super::failure::Failure;
 use super::release::Draft;
+use super::snapshot::approver;
 use super::state::{Application, Version};
-use crate::address::AppAddress;
 use crate::journal::Upgrade;
-use crate::wait::until;
 use anyhow::{Context, Result, ensure};
-use std::time::Duration;
-use synod_api::types::{CopyState, CopyStatus, VolumeSnapshot};
+use synod_api::types::{CopyState, CopyStatus};
 use synod_attest::date::utc;
-use synod_chain::Wallet;
 use synod_command::output::{plain, told, warn};
 use synod_command::owner::confirmed;
 use synod_command::say;
-use synod_net::application::control::{Action, Request};
-use synod_wire::key::message_digest;
-
-/// How long a volume snapshot may take to reach the bucket.
-const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// The services that have failed, or that have a fault which has not lasted long enough for that.
 fn failing(status: &CopyStatus) -> Vec<String> {
@@ -64,20 +56,7 @@ impl Application<'_> {
             && status.is_mounted
             && status.compose_hash != self.release.hash.to_string()
             && self.version == Version::OfFile
-            && self.app.bucket.is_some()
-            && !self.site.options.skips_snapshot
-    }
-
-    fn approver(&self, status: &CopyStatus) -> Result<&Wallet> {
-        let wallet = self.wallet.as_deref();
-        let wallet = wallet.filter(|it| Some(it.address().to_string()) == status.owner);
-        wallet.with_context(|| {
-            format!(
-                "an upgrade begins with a volume snapshot, and this run lacks the approver's key for that. Have the \
-                 approver run `synod app snapshot {}`, and then pass --no-snapshot",
-                self.app.name
-            )
-        })
+            && self.site.wants_snapshot(self.app)
     }
 
     /// Fails if this run could not sign for the snapshot of an upgrade. Call it before anything is paid or changed.
@@ -88,7 +67,7 @@ impl Application<'_> {
         let address = self.address()?;
         for status in address.statuses().await.values().flatten() {
             if self.needs_snapshot(status) {
-                self.approver(status)?;
+                approver(self.app, self.wallet.as_deref(), status)?;
             }
         }
         Ok(())
@@ -102,12 +81,16 @@ impl Application<'_> {
     ) -> Result<()> {
         let (needs_snapshot, address) = (self.needs_snapshot(status), self.address()?);
         // The address has the earlier root too, until the application has served under the new one.
-        let has_new_root = address.kms_roots.len() > 1;
-        if needs_snapshot && has_new_root && status.state == CopyState::Frozen {
-            // The nodes refuse the old root's certificates, so this copy will never commit again.
-            say!("        took no volume snapshot, because the new KMS root has frozen {copy}");
+        let root = self.site.kms_root(self.app).to_string();
+        let has_earlier_snapshot =
+            address.kms_roots.len() > 1 && self.record().snapshot_for_root == Some(root);
+        if needs_snapshot && has_earlier_snapshot && status.state == CopyState::Frozen {
+            say!(
+                "        {copy} is frozen, and keeps its volume snapshot from before the key rotation"
+            );
         } else if needs_snapshot {
-            let taken = self.take_snapshot(&address, copy, status).await;
+            let approver = approver(self.app, self.wallet.as_deref(), status)?;
+            let taken = self.site.take_snapshot(&address, copy, approver).await;
             let taken = taken.with_context(|| {
                 format!(
                     "{copy} keeps the old version, because no volume snapshot could be taken. To upgrade without that \
@@ -123,38 +106,6 @@ impl Application<'_> {
             .iter_mut()
             .for_each(|it| it.has_run = true);
         self.save()
-    }
-
-    async fn take_snapshot(
-        &self,
-        address: &AppAddress,
-        copy: &str,
-        status: &CopyStatus,
-    ) -> Result<VolumeSnapshot> {
-        let wallet = self.approver(status)?;
-        let (identity, action) = (address.identity()?, Action::Snapshot);
-        let mut request = Request {
-            action,
-            challenges: vec![address.status(copy).await?.0.challenge],
-            signature: String::new(),
-        };
-        let digest = message_digest(request.line(identity.app, &status.counter).as_bytes());
-        request.signature = format!(
-            "0x{}",
-            hex::encode(synod_chain::operator::sign(wallet, digest))
-        );
-        let body = serde_json::to_string(&request)?;
-        let answer = identity
-            .call(address.route(copy)?, "POST /request", &body)
-            .await?;
-        ensure!(answer.code == 202, plain(&answer.body));
-        let number: u64 = answer.body.parse()?;
-        let is_stored = async || {
-            let mut all = address.status(copy).await?.0.snapshots.into_iter();
-            all.find(|it| it.number == number)
-                .context("the volume snapshot is not in the bucket yet")
-        };
-        until(SNAPSHOT_TIMEOUT.min(self.site.options.timeout), is_stored).await
     }
 
     /// Fails with a [`Failure`] if this copy's version does not work. `starts` counts the runs of its guard.
