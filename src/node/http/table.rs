@@ -45,8 +45,7 @@ pub(super) enum Users {
     Root,
 }
 
-/// One method of one path. Pass your own to [`serve_with`](super::serve_with) and
-/// [`control::serve_with`](super::control::serve_with).
+/// One method of one path.
 #[derive(Clone)]
 pub struct Route {
     /// `None` matches every method, and keeps the route out of the route lists.
