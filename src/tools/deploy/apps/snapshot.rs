@@ -8,9 +8,9 @@ use crate::plan::Step;
 use crate::wait::until;
 use anyhow::{Context, Result, ensure};
 use std::time::Duration;
-use synod_api::types::{CopyState, CopyStatus, VolumeSnapshot};
+use synod_api::types::{CopyStatus, VolumeSnapshot};
 use synod_chain::Wallet;
-use synod_command::output::plain;
+use synod_command::output::{plain, warn};
 use synod_command::say;
 use synod_net::application::control::{Action, Request};
 use synod_wire::key::message_digest;
@@ -94,26 +94,30 @@ impl Site<'_> {
         Ok(())
     }
 
+    /// An application that is down, or whose address is damaged, must not block the repair of its cluster.
     async fn snapshot_under_old_root(&self, app: &App, wallet: Option<&Wallet>) -> Result<()> {
         let folder = self.folder.of_application(&app.name)?;
         let root = self.kms_root(app).to_string();
-        let address = AppAddress::read(&folder.path)?;
+        let address = AppAddress::read(&folder.path).ok().flatten();
         let Some(address) = address.filter(|it| !it.kms_roots.contains(&root)) else {
             return Ok(());
         };
-        for (copy, status) in address.statuses().await {
-            // An application that is down must not block the repair of its cluster. Its own upgrade stops later.
-            let Some(status) = status.ok().filter(|it| it.state == CopyState::Serving) else {
-                continue;
-            };
-            let approver = approver(app, wallet, &status)?;
-            let taken = self.take_snapshot(&address, copy, approver).await?;
-            say!("Took volume snapshot {} of {}.", taken.number, app.name);
-            let mut journal = Journal::load(&folder)?;
-            let record = journal.application.get_or_insert_default();
-            record.snapshot_for_root = Some(root);
-            return journal.save(&folder);
-        }
-        Ok(())
+        let mut statuses = address.statuses().await.into_iter();
+        let serving = statuses
+            .find_map(|(copy, it)| Some((copy, it.ok().filter(CopyStatus::takes_clients)?)));
+        let Some((copy, status)) = serving else {
+            warn(&format!(
+                "warning: no copy of {} serves, so this run takes no volume snapshot before the key rotation",
+                app.name
+            ));
+            return Ok(());
+        };
+        let approver = approver(app, wallet, &status)?;
+        let taken = self.take_snapshot(&address, copy, approver).await?;
+        say!("Took volume snapshot {} of {}.", taken.number, app.name);
+        let mut journal = Journal::load(&folder)?;
+        let record = journal.application.get_or_insert_default();
+        record.snapshot_for_root = Some(root);
+        journal.save(&folder)
     }
 }

@@ -82,11 +82,14 @@ impl Application<'_> {
         let (needs_snapshot, address) = (self.needs_snapshot(status), self.address()?);
         // The address has the earlier root too, until the application has served under the new one.
         let root = self.site.kms_root(self.app).to_string();
-        let has_earlier_snapshot =
+        let is_prepared =
             address.kms_roots.len() > 1 && self.record().snapshot_for_root == Some(root);
-        if needs_snapshot && has_earlier_snapshot && status.state == CopyState::Frozen {
+        let is_frozen_by_rotation = is_prepared && status.state == CopyState::Frozen;
+        let earlier = status.snapshots.last().filter(|_| is_frozen_by_rotation);
+        if needs_snapshot && let Some(earlier) = earlier {
+            let (number, time) = (earlier.number, utc(earlier.time_s));
             say!(
-                "        {copy} is frozen, and keeps its volume snapshot from before the key rotation"
+                "        the key rotation has frozen {copy}, whose last volume snapshot is {number}, of {time}"
             );
         } else if needs_snapshot {
             let approver = approver(self.app, self.wallet.as_deref(), status)?;
