@@ -245,20 +245,23 @@ impl Survey {
             .iter()
             .filter(|it| **it < root.id && root.continues(**it));
         let mut older = Vec::from_iter(older.take(READS_MAX).copied()).into_iter();
-        let (mut found, mut next, mut damaged_from) = (Vec::new(), Some(root.clone()), u64::MAX);
+        // A run and a checkpoint. That run's later roots lack the same pack, so they are skipped. Other roots must be
+        // opened, because after a rollback of the cluster, the next run uses the same checkpoint numbers again.
+        let mut damaged = (root.version().run, u64::MAX);
+        let (mut found, mut next) = (Vec::new(), Some(root.clone()));
         loop {
             if let Some(data) = next {
                 let (facts, from) =
                     self.inspect(&data, data.open(self.settings, store), store.bucket)?;
+                damaged = (data.version().run, from);
                 if facts.is_whole() || found.is_empty() && facts.data_bytes.is_some() {
                     found.push((data, facts));
                 }
                 if facts.is_whole() {
                     return Ok(found);
                 }
-                damaged_from = damaged_from.min(from);
             }
-            match older.find(|it| it.checkpoint < damaged_from) {
+            match older.find(|it| it.version.run != damaged.0 || it.checkpoint <= damaged.1) {
                 Some(id) => next = Candidate::read(id, store)?,
                 None => return Ok(found),
             }

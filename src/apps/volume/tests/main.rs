@@ -107,6 +107,8 @@ fn seeds_that_have_failed_destroy_no_data() {
     search(824_688_098..824_688_099, |world, _| {
         world.split_records(true)
     });
+    // After a rollback, a damaged checkpoint has the same number as a whole one of the run before.
+    search(414..415, |_, _| {});
 }
 
 #[test]
