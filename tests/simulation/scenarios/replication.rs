@@ -157,3 +157,27 @@ fn writes_continue_while_the_chain_is_halted() {
         }
     });
 }
+
+/// The three nodes that are up to date are a quorum, but the slow one cannot save its vote in time.
+#[test]
+#[ignore = ".ci/full soak"]
+fn a_recovering_node_votes_once_a_node_with_a_slow_disk_is_stopped() {
+    for fast_elections in [false, true] {
+        let config = Config {
+            nodes: 4,
+            fast_elections,
+            ..Config::shipped()
+        };
+        passes(config, async |world| {
+            let nodes = world.by_role();
+            world.process(nodes[1]).disk_latency_ms.set(4_000);
+            power_cycle(world, &nodes[..1], 100).await;
+            sleep_ms(10_000).await;
+            let (disk, began) = (world.power_off(nodes[1]), now_ms());
+            world.write_through(nodes[2]).await;
+            assert!(now_ms() - began < 20_000);
+            world.start(nodes[1], disk);
+            world.verify().await;
+        });
+    }
+}
