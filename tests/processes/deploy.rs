@@ -216,6 +216,8 @@ async fn kills_during_every_kind_of_change_lose_nothing_and_pay_once() -> Result
     project
         .run(&format!("{GUARD} touch deploy/simulator/app1/file"), 0)
         .await?;
+    // The rotation is a cold start.
+    let guard = GUARD.replace("--local", "--max-cold-starts 1 --local");
     for (old, new, flags, transactions, cvms) in [
         (
             "[node.1]",
@@ -245,7 +247,7 @@ async fn kills_during_every_kind_of_change_lose_nothing_and_pay_once() -> Result
                 .contains("mauve")
         );
         project
-            .run(&format!("{GUARD} cat deploy/simulator/app1/file"), 0)
+            .run(&format!("{guard} cat deploy/simulator/app1/file"), 0)
             .await
             .context(new)?;
     }
@@ -255,7 +257,7 @@ async fn kills_during_every_kind_of_change_lose_nothing_and_pay_once() -> Result
     project.edit("kms-epoch = 0", "kms-epoch = 1")?;
     project.run(DEPLOY, 0).await?;
     std::fs::remove_file(project.dir.path().join("deploy/simulator/app1/file"))?;
-    project.run(&format!("{GUARD} true"), 120).await.map(drop)
+    project.run(&format!("{guard} true"), 120).await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]

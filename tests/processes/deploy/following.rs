@@ -181,7 +181,9 @@ async fn only_what_the_contract_has_listed_for_the_delay_counts() -> Result<()> 
 #[ignore = ".ci/full soak"]
 async fn first_files_outlast_an_upgrade_all_hosts_a_rotation_and_an_rpc_outage() -> Result<()> {
     let _turn = turn().await;
-    let site = Site::deploy("\"2s\"").await?;
+    let mut site = Site::deploy("\"2s\"").await?;
+    // The rotation is a cold start.
+    site.flags += " --max-cold-starts 1";
     let project = &site.project;
     let (endpoint, port) = Endpoint::before(project.port).await?;
     let rpc = |port| format!("--rpc http://127.0.0.1:{port}");
