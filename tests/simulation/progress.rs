@@ -70,15 +70,6 @@ fn faults(world: &World) -> Faults {
     }
 }
 
-/// Whether an election may need the Raft vote of a node with a slow disk. A cold start needs that of every signer, and a
-/// recovering node does not vote before it.
-fn needs_slow_voter(world: &World, faults: &Faults) -> bool {
-    let running = faults.nodes.iter().filter(|it| it.incarnation.is_some());
-    let ready = Vec::from_iter(running.filter(|it| world.has_caught_up(it.token)));
-    let healthy = ready.iter().filter(|it| it.is_healthy()).count();
-    2 * healthy <= faults.nodes.len() && ready.iter().any(|it| it.is_slow)
-}
-
 /// Whether some healthy nodes reach each other and the chain, and are enough to elect at rollback tolerance 1.
 fn could_elect(world: &World, faults: &Faults) -> bool {
     let usable = faults.nodes.iter().filter(|it| it.is_healthy());
@@ -112,7 +103,6 @@ fn could_elect(world: &World, faults: &Faults) -> bool {
     };
     !world.chain.is_halted.get()
         && !lacks_snapshot_witnesses(world)
-        && !needs_slow_voter(world, faults)
         && (0..1 << usable.len()).any(suffices)
 }
 
