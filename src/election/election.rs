@@ -6,6 +6,7 @@ mod bootstrap;
 mod candidate;
 mod certificate_relay;
 pub(crate) mod pre_vote;
+mod slow_vote;
 mod tally;
 pub(crate) mod unseated_voters;
 pub(crate) mod voter;
@@ -20,6 +21,7 @@ pub(crate) struct Election {
     pub voter: voter::Voter,
     pub winner: winner::Winner,
     pub relay: certificate_relay::Relay,
+    pub slow_vote: slow_vote::SlowVote,
 }
 
 impl Election {

@@ -66,6 +66,8 @@ pub struct RaftStatus {
     pub stalled: bool,
     /// Raft has stopped, permanently or for a full disk. The node cannot vote in Raft, so it neither stands nor signs.
     pub stopped: bool,
+    /// Raft waits for the disk to save its vote.
+    pub is_saving_vote: bool,
     /// Milliseconds since the fence admitted an append, or `None` if it never has.
     pub append_age_ms: Option<u64>,
     /// Raft's newest voter set, or two in joint consensus. Each needs its own majority.

@@ -57,6 +57,7 @@ struct Shared {
     installed: Option<(LogId, Hash)>,
     committed: Option<LogId>,
     vote: Option<Vote>,
+    is_saving_vote: bool,
 }
 
 struct Inner {
@@ -316,9 +317,15 @@ impl LogStore {
     }
 
     pub async fn save_vote(&self, vote: Vote) -> io::Result<()> {
-        self.0.disk.write(WriteOp::Vote(vote)).await?;
-        lock(&self.0.shared).vote = Some(vote);
-        Ok(())
+        lock(&self.0.shared).is_saving_vote = true;
+        let saved = self.0.disk.write(WriteOp::Vote(vote)).await;
+        let mut s = lock(&self.0.shared);
+        s.is_saving_vote = false;
+        saved.inspect(|()| s.vote = Some(vote))
+    }
+
+    pub(crate) fn is_saving_vote(&self) -> bool {
+        lock(&self.0.shared).is_saving_vote
     }
 
     /// Marks the file with the level of a snapshot, before that snapshot is stored.

@@ -114,7 +114,7 @@ impl Tally {
             // The winner of a cold start needs the Raft vote of every signer that it counts.
             && (!winner.must_rule_out_loss(cx, ballot.term) || pre_vote::link_counts(cx, from))
             && ballot == self.ballot
-            // A node of release 0.1.0 answers an ordinary request by its disk, even after its owner has decided.
+            // A node that has signed by its disk signs again once its owner has decided.
             && known.is_none_or(|it| is_by_disk(it) && voice == Voice::Owner)
             && view.member(from).is_some_and(|m| view.me.domain.verify(&m.session, &ballot, &signed));
         if counts {

@@ -54,6 +54,8 @@ pub struct Status {
     pub quorum_ack_age_ms: Option<u64>,
     /// Whether the log has any entry.
     pub bootstrapped: bool,
+    /// Whether Raft waits for the disk to save its vote.
+    pub is_saving_vote: bool,
     /// The time since the fence admitted an append.
     pub append_age_ms: Option<u64>,
     /// The time since a leader or a candidate last sent this node a Raft request.
@@ -130,6 +132,7 @@ impl Log {
         // These come first, because Raft cannot publish its metrics while they are borrowed.
         let (begins, cut) = (log_index(store.purged()) + 1, store.cut());
         let (applied, fault) = (*out.applied.index.borrow(), self.fault());
+        let is_saving_vote = store.is_saving_vote();
         let (full, metrics) = (store.space().full(), self.0.raft.metrics());
         let metrics = metrics.borrow_watched();
         let stopped = metrics.running_state.as_ref().err();
@@ -172,6 +175,7 @@ impl Log {
                 .then_some(0)
                 .or(acknowledged),
             bootstrapped: last.is_some(),
+            is_saving_vote,
             append_age_ms: age_ms(&self.0.last_append),
             asked_age_ms: age_ms(&self.0.last_asked),
             voters,

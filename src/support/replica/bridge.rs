@@ -25,6 +25,7 @@ pub(crate) fn raft_status(
         leading: leads && acknowledged,
         stalled: leads && !acknowledged,
         stopped: raft.role == Role::Stopped,
+        is_saving_vote: raft.is_saving_vote,
         append_age_ms: raft.append_age_ms,
         voters: raft.electorate.clone(),
         log_term: log.term.as_ref().map(|t| (t.term, t.leader)),

@@ -161,22 +161,29 @@ fn writes_continue_while_the_chain_is_halted() {
 /// The three nodes that are up to date are a quorum, but the slow one cannot save its vote in time.
 #[test]
 #[ignore = ".ci/full soak"]
-fn a_recovering_node_votes_once_a_node_with_a_slow_disk_is_stopped() {
-    for fast_elections in [false, true] {
+fn a_recovering_node_votes_in_place_of_a_node_with_a_slow_disk() {
+    let cases = [(1, 4_000), (2, 2_500), (3, 4_000), (3, 1_500)];
+    for ((slow, latency_ms), fast_elections) in
+        cases.into_iter().flat_map(|it| [(it, false), (it, true)])
+    {
         let config = Config {
             nodes: 4,
             fast_elections,
             ..Config::shipped()
         };
-        passes(config, async |world| {
+        passes(config, async move |world| {
             let nodes = world.by_role();
-            world.process(nodes[1]).disk_latency_ms.set(4_000);
+            let disk_latency_ms = &world.process(nodes[slow]).disk_latency_ms;
+            let (usual_ms, began) = (disk_latency_ms.replace(latency_ms), now_ms());
+            let term = world.chain.view().term;
             power_cycle(world, &nodes[..1], 100).await;
-            sleep_ms(10_000).await;
-            let (disk, began) = (world.power_off(nodes[1]), now_ms());
-            world.write_through(nodes[2]).await;
-            assert!(now_ms() - began < 20_000);
-            world.start(nodes[1], disk);
+            world.write_through(nodes[slow % 3 + 1]).await;
+            let (waited_ms, elections) = (now_ms() - began, world.chain.view().term.0 - term.0);
+            assert!(
+                waited_ms < 12_000 && elections <= 3,
+                "{waited_ms} ms, {elections} elections"
+            );
+            disk_latency_ms.set(usual_ms);
             world.verify().await;
         });
     }

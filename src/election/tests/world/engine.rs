@@ -153,6 +153,7 @@ impl Engine {
             leading: self.has_quorum(now, me, fail_ms),
             stalled: self.leads && !self.has_quorum(now, me, fail_ms),
             stopped: false,
+            is_saving_vote: false,
             append_age_ms: self.admitted.map(|at| now - at),
             voters: match self.disk.voters().0 {
                 [] => Vec::new(),
