@@ -37,8 +37,8 @@ async fn refuse_old_image(cluster: &Cluster<'_>, leader: &Client) -> Result<()> 
     let has_new_image = super::changes::describe(cluster)?
         .iter()
         .any(|it| it.starts_with("image"));
-    if !has_new_image {
-        let status: Value = leader.get("/status").await?;
+    // A leader that an earlier run has replaced may stop at any moment. The check is also skipped without a leader.
+    if !has_new_image && let Ok(status) = leader.get::<Value>("/status").await {
         ensure!(
             status.get("checks_variables").is_some(),
             "the nodes' image cannot authenticate variables. Set `image` to that of this release, or set \
