@@ -64,6 +64,10 @@ class Notes(Workload):
         (file,) = (it for it in (FILES / docker.PROJECTS).glob("*/pid") if it.parent.name.rpartition("-")[0] == name)
         os.kill(int(file.read_text()), signal.SIGKILL)
 
+    def signal_copies(self, number: int) -> None:
+        for file in (FILES / docker.PROJECTS).glob("*/pid"):
+            os.kill(int(file.read_text()), number)
+
     def approve(self) -> None:
         """Signs one line. Guard lists the newest data first."""
         status = until("a question", lambda: run(SYNOD, "app", "status", "notes", code=1).partition("can sign:")[2])

@@ -103,6 +103,25 @@ def rotate_keys(world: World, _: Random) -> None:
     world.reboot_guests()
 
 
+def rotate_keys_without_application(world: World, _: Random) -> None:
+    """The snapshot of an interrupted run is too old to be the way back from the upgrade."""
+    deployment, notes = world.deployment, world.notes
+    assert notes
+    deployment.file["kms-epoch"] += 1
+    with deployment.start("Took volume snapshot", "--restart-all") as first:
+        first.kill()
+    notes.signal_copies(signal.SIGSTOP)
+    with deployment.start("no copy of notes serves", "--restart-all") as second:
+        notes.signal_copies(signal.SIGCONT)
+        output, _ = second.communicate()
+    assert second.returncode == 1 and "pass --no-snapshot" in output, output[-1500:]
+    deployment.apply("--no-snapshot", code=3)
+    notes.approve()
+    deployment.apply()
+    world.guestbook.check()
+    world.reboot_guests()
+
+
 def new_token(world: World, rng: Random) -> None:
     (FILES / "api-token").write_text(rng.randbytes(32).hex())
     compose = (FILES / "app-compose.json").read_text()
@@ -365,6 +384,7 @@ TABLE = [
     Operation(damage_disks, interrupts=EVERYONE),
     Operation(blackout, interrupts=EVERYONE),
     Operation(full_restart, interrupts=EVERYONE),
+    Operation(rotate_keys_without_application, interrupts=EVERYONE, is_random=False),
     Operation(lose_writes, interrupts=EVERYONE, is_random=False),
 ]
 ALL = {it.run.__name__: it for it in TABLE}

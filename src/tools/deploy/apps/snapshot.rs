@@ -4,7 +4,7 @@ use super::Site;
 use crate::address::AppAddress;
 use crate::file::App;
 use crate::journal::Journal;
-use crate::plan::Step;
+use crate::plan::{Facts, Step};
 use crate::wait::until;
 use anyhow::{Context, Result, ensure};
 use std::time::Duration;
@@ -75,13 +75,16 @@ impl Site<'_> {
     /// `steps`, because the nodes then refuse the old root's certificates, and the copy can never commit again.
     pub(crate) async fn snapshot_before_rotation(
         &self,
+        facts: &Facts,
         steps: &[Step],
         wallet: Option<&Wallet>,
     ) -> Result<()> {
         let changes_nodes = steps.iter().any(Step::changes_cvm);
+        let is_underway = !steps.contains(&Step::AcceptRoot)
+            && (facts.kms_changed || facts.nodes.values().any(|it| it.exists && it.is_current));
         for app in &self.spec.applications {
             if changes_nodes && self.wants_snapshot(app) {
-                let taken = self.snapshot_under_old_root(app, wallet).await;
+                let taken = self.snapshot_under_old_root(app, wallet, is_underway).await;
                 taken.with_context(|| {
                     format!(
                         "the nodes were not changed, because no volume snapshot of {} could be taken. To go on without \
@@ -95,13 +98,31 @@ impl Site<'_> {
     }
 
     /// An application that is down, or whose address is damaged, must not block the repair of its cluster.
-    async fn snapshot_under_old_root(&self, app: &App, wallet: Option<&Wallet>) -> Result<()> {
+    /// `is_underway` means that an earlier run has begun to change the nodes, which may have frozen the copy.
+    async fn snapshot_under_old_root(
+        &self,
+        app: &App,
+        wallet: Option<&Wallet>,
+        is_underway: bool,
+    ) -> Result<()> {
         let folder = self.folder.of_application(&app.name)?;
         let root = self.kms_root(app).to_string();
         let address = AppAddress::read(&folder.path).ok().flatten();
         let Some(address) = address.filter(|it| !it.kms_roots.contains(&root)) else {
             return Ok(());
         };
+        let record = |root| {
+            let mut journal = Journal::load(&folder)?;
+            journal
+                .application
+                .get_or_insert_default()
+                .snapshot_for_root = root;
+            journal.save(&folder)
+        };
+        if !is_underway {
+            // An earlier run may have taken its snapshot days ago, before the upgrade delay.
+            record(None)?;
+        }
         let mut statuses = address.statuses().await.into_iter();
         let serving = statuses
             .find_map(|(copy, it)| Some((copy, it.ok().filter(CopyStatus::takes_clients)?)));
@@ -115,9 +136,6 @@ impl Site<'_> {
         let approver = approver(app, wallet, &status)?;
         let taken = self.take_snapshot(&address, copy, approver).await?;
         say!("Took volume snapshot {} of {}.", taken.number, app.name);
-        let mut journal = Journal::load(&folder)?;
-        let record = journal.application.get_or_insert_default();
-        record.snapshot_for_root = Some(root);
-        journal.save(&folder)
+        record(Some(root))
     }
 }
