@@ -130,6 +130,7 @@ impl Bench {
             leading: me == LEADER,
             stalled: me == LEADER,
             stopped: false,
+            is_saving_vote: false,
             append_age_ms: Some(0),
             voters: Vec::new(),
             log_term: Some((TERM, LEADER)),
