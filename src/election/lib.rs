@@ -203,8 +203,8 @@ impl Cluster {
         let is_bound =
             self.won().is_some() && voter.has_promised(&self.view) && !voter.is_for_hand_over;
         self.leadership.on_tick(&mut self.view, is_bound);
-        self.election.slow_vote.on_tick(&self.view);
-        self.view.raft.stopped |= self.election.slow_vote.abstains(self.context());
+        let cx = Context::new(&self.view, &self.leadership, &self.recovery);
+        self.view.raft.stopped |= self.election.slow_vote.on_tick(cx);
         self.view.last_tick = now;
         if self.view.peers.on_tick(now, &mut self.out) {
             self.election.candidate.backoff.reset();
