@@ -346,7 +346,9 @@ impl Cluster<'_> {
             "token {node} belongs to a node that this deployment did not create. Give [node.{node}] a new number"
         );
         let url = vm.as_ref().and_then(|vm| self.provider.url(&cvm, vm));
-        let status = nodes::status(self.folder, url.as_deref()).await.ok();
+        let (status, is_demoted) = nodes::status_and_demotion(self.folder, url.as_deref())
+            .await?
+            .unzip();
         let is_in = |phase: &str| status.as_ref().is_some_and(|it| it.phase == phase);
         let wanted = self
             .release
@@ -381,7 +383,7 @@ impl Cluster<'_> {
                 || cvm.is_adopted
                     && !is_member
                     && !self.has_adoption(at, node, &cvm.identities).await?,
-            is_demoted: is_in("serving") && nodes::is_demoted(self.folder, url.as_deref()).await?,
+            is_demoted: is_demoted == Some(true),
             is_booting: cvm.booted_after.is_some(),
             is_replacement: has_run && has_sibling && !cvm.is_adopted,
             lacks_log: vm.is_none() || status.as_ref().is_some_and(|it| nodes::lacks_log(it, &cvm)),

@@ -2,6 +2,7 @@
 
 use super::journal::{Cvm, Folder, Journal};
 use anyhow::{Context, Result, anyhow, bail, ensure};
+use serde::Deserialize;
 use serde_json::Value;
 use std::time::{Duration, Instant};
 use synod_api::client::{Client, Url};
@@ -41,12 +42,24 @@ pub(super) async fn status(folder: &Folder, url: Option<&str>) -> Result<Status>
     Ok(client(folder, url)?.status().await?)
 }
 
-pub(super) async fn is_demoted(folder: &Folder, url: Option<&str>) -> Result<bool> {
-    let status: FullStatus = client(folder, url)?.get("/status").await?;
-    Ok(status
-        .admission
-        .tcb
-        .is_some_and(|it| it.state == TcbState::GracePeriod))
+/// The status, and whether the node serves in the grace period of an outdated TCB.
+pub(super) async fn status_and_demotion(
+    folder: &Folder,
+    url: Option<&str>,
+) -> Result<Option<(Status, bool)>> {
+    let answer = async { anyhow::Ok(client(folder, url)?.get::<Value>("/status").await?) };
+    let Ok(body) = answer.await else {
+        return Ok(None);
+    };
+    let Ok(status) = Status::deserialize(&body) else {
+        return Ok(None);
+    };
+    if status.phase != "serving" {
+        return Ok(Some((status, false)));
+    }
+    let tcb = FullStatus::deserialize(&body)?.admission.tcb;
+    let is_demoted = tcb.is_some_and(|it| it.state == TcbState::GracePeriod);
+    Ok(Some((status, is_demoted)))
 }
 
 /// Fails while a strict voter waits for the others to confirm its log. A further restart could then cost a cold start.

@@ -37,7 +37,7 @@ async fn refuse_old_image(cluster: &Cluster<'_>, leader: &Client) -> Result<()> 
     let has_new_image = super::changes::describe(cluster)?
         .iter()
         .any(|it| it.starts_with("image"));
-    // A leader that an earlier run has replaced may stop at any moment. The check is also skipped without a leader.
+    // Skips the check if the leader does not answer. An earlier run may have replaced it.
     if !has_new_image && let Ok(status) = leader.get::<Value>("/status").await {
         ensure!(
             status.get("checks_variables").is_some(),
