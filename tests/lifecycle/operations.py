@@ -104,12 +104,16 @@ def rotate_keys(world: World, _: Random) -> None:
 
 
 def rotate_keys_without_application(world: World, _: Random) -> None:
-    """The snapshot of an interrupted run is too old to be the way back from the upgrade."""
+    """A snapshot from three hours ago is too old to be the way back from the upgrade."""
     deployment, notes = world.deployment, world.notes
     assert notes
     deployment.file["kms-epoch"] += 1
     with deployment.start("Took volume snapshot", "--restart-all") as first:
         first.kill()
+    file = FILES / "apps/notes/state.json"
+    journal = json.loads(file.read_text())
+    journal["application"]["rotation_snapshot"]["time_s"] -= 3 * 60 * 60
+    file.write_text(json.dumps(journal))
     notes.signal_copies(signal.SIGSTOP)
     with deployment.start("no copy of notes serves", "--restart-all") as second:
         notes.signal_copies(signal.SIGCONT)

@@ -174,9 +174,16 @@ pub(super) struct Application {
     /// Set from the start of an upgrade until a version serves.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub upgrade: Option<Upgrade>,
-    /// The new KMS root for which a volume snapshot was taken, while the nodes still accepted the old root.
+    /// The last volume snapshot that was taken while the nodes still accepted the old KMS root.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub snapshot_for_root: Option<String>,
+    pub rotation_snapshot: Option<RotationSnapshot>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct RotationSnapshot {
+    pub new_root: String,
+    /// By this machine's clock, because the host sets that of the copy.
+    pub time_s: u64,
 }
 
 /// How an application was before its upgrade.

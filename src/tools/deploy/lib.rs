@@ -292,8 +292,7 @@ async fn converge<'a>(
     let question = restore::question(options);
     confirmed(question, never_asks || steps == [Step::Publish])?;
     let approver = signer.as_ref().map(|it| &*it.wallet);
-    site.snapshot_before_rotation(&facts, &steps, approver)
-        .await?;
+    site.snapshot_before_rotation(&steps, approver).await?;
     prepare(&mut cluster)?;
     let mut run = apply::Run {
         cluster,

@@ -3,8 +3,8 @@
 use super::Site;
 use crate::address::AppAddress;
 use crate::file::App;
-use crate::journal::Journal;
-use crate::plan::{Facts, Step};
+use crate::journal::{Journal, RotationSnapshot};
+use crate::plan::Step;
 use crate::wait::until;
 use anyhow::{Context, Result, ensure};
 use std::time::Duration;
@@ -13,6 +13,7 @@ use synod_chain::Wallet;
 use synod_command::output::{plain, warn};
 use synod_command::say;
 use synod_net::application::control::{Action, Request};
+use synod_node::clock::unix_seconds;
 use synod_wire::key::message_digest;
 
 /// How long a volume snapshot may take to reach the bucket.
@@ -75,16 +76,13 @@ impl Site<'_> {
     /// `steps`, because the nodes then refuse the old root's certificates, and the copy can never commit again.
     pub(crate) async fn snapshot_before_rotation(
         &self,
-        facts: &Facts,
         steps: &[Step],
         wallet: Option<&Wallet>,
     ) -> Result<()> {
         let changes_nodes = steps.iter().any(Step::changes_cvm);
-        let is_underway = !steps.contains(&Step::AcceptRoot)
-            && (facts.kms_changed || facts.nodes.values().any(|it| it.exists && it.is_current));
         for app in &self.spec.applications {
             if changes_nodes && self.wants_snapshot(app) {
-                let taken = self.snapshot_under_old_root(app, wallet, is_underway).await;
+                let taken = self.snapshot_under_old_root(app, wallet).await;
                 taken.with_context(|| {
                     format!(
                         "the nodes were not changed, because no volume snapshot of {} could be taken. To go on without \
@@ -98,31 +96,13 @@ impl Site<'_> {
     }
 
     /// An application that is down, or whose address is damaged, must not block the repair of its cluster.
-    /// `is_underway` means that an earlier run has begun to change the nodes, which may have frozen the copy.
-    async fn snapshot_under_old_root(
-        &self,
-        app: &App,
-        wallet: Option<&Wallet>,
-        is_underway: bool,
-    ) -> Result<()> {
+    async fn snapshot_under_old_root(&self, app: &App, wallet: Option<&Wallet>) -> Result<()> {
         let folder = self.folder.of_application(&app.name)?;
         let root = self.kms_root(app).to_string();
         let address = AppAddress::read(&folder.path).ok().flatten();
         let Some(address) = address.filter(|it| !it.kms_roots.contains(&root)) else {
             return Ok(());
         };
-        let record = |root| {
-            let mut journal = Journal::load(&folder)?;
-            journal
-                .application
-                .get_or_insert_default()
-                .snapshot_for_root = root;
-            journal.save(&folder)
-        };
-        if !is_underway {
-            // An earlier run may have taken its snapshot days ago, before the upgrade delay.
-            record(None)?;
-        }
         let mut statuses = address.statuses().await.into_iter();
         let serving = statuses
             .find_map(|(copy, it)| Some((copy, it.ok().filter(CopyStatus::takes_clients)?)));
@@ -136,6 +116,12 @@ impl Site<'_> {
         let approver = approver(app, wallet, &status)?;
         let taken = self.take_snapshot(&address, copy, approver).await?;
         say!("Took volume snapshot {} of {}.", taken.number, app.name);
-        record(Some(root))
+        let mut journal = Journal::load(&folder)?;
+        let record = journal.application.get_or_insert_default();
+        record.rotation_snapshot = Some(RotationSnapshot {
+            new_root: root,
+            time_s: unix_seconds(),
+        });
+        journal.save(&folder)
     }
 }

@@ -11,6 +11,11 @@ use synod_attest::date::utc;
 use synod_command::output::{plain, told, warn};
 use synod_command::owner::confirmed;
 use synod_command::say;
+use synod_node::clock::unix_seconds;
+
+/// How long the snapshot from before a key rotation counts as the upgrade's way back. A rotation can pause for days,
+/// while the application keeps writing.
+const ROTATION_SNAPSHOT_AGE_MAX_S: u64 = 2 * 60 * 60;
 
 /// The services that have failed, or that have a fault which has not lasted long enough for that.
 fn failing(status: &CopyStatus) -> Vec<String> {
@@ -82,8 +87,10 @@ impl Application<'_> {
         let (needs_snapshot, address) = (self.needs_snapshot(status), self.address()?);
         // The address has the earlier root too, until the application has served under the new one.
         let root = self.site.kms_root(self.app).to_string();
-        let is_prepared =
-            address.kms_roots.len() > 1 && self.record().snapshot_for_root == Some(root);
+        let is_recent = |time_s| unix_seconds().abs_diff(time_s) <= ROTATION_SNAPSHOT_AGE_MAX_S;
+        let prepared = self.record().rotation_snapshot.as_ref();
+        let is_prepared = address.kms_roots.len() > 1
+            && prepared.is_some_and(|it| it.new_root == root && is_recent(it.time_s));
         let is_frozen_by_rotation = is_prepared && status.state == CopyState::Frozen;
         let earlier = status.snapshots.last().filter(|_| is_frozen_by_rotation);
         if needs_snapshot && let Some(earlier) = earlier {
