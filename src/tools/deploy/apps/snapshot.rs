@@ -115,13 +115,14 @@ impl Site<'_> {
         };
         let approver = approver(app, wallet, &status)?;
         let taken = self.take_snapshot(&address, copy, approver).await?;
-        say!("Took volume snapshot {} of {}.", taken.number, app.name);
         let mut journal = Journal::load(&folder)?;
         let record = journal.application.get_or_insert_default();
         record.rotation_snapshot = Some(RotationSnapshot {
             new_root: root,
             time_s: unix_seconds(),
         });
-        journal.save(&folder)
+        journal.save(&folder)?;
+        say!("Took volume snapshot {} of {}.", taken.number, app.name);
+        Ok(())
     }
 }
