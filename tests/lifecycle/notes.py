@@ -12,7 +12,7 @@ import docker
 from deployment import FILES, Deployment
 from harness import application
 from harness.application import ask_notes
-from harness.tools import SYNOD, Json, run, until
+from harness.tools import SYNOD, Json, children, run, until
 from service import Service
 from workload import Workload, check_contains
 
@@ -66,7 +66,8 @@ class Notes(Workload):
 
     def signal_copies(self, number: int) -> None:
         for file in (FILES / docker.PROJECTS).glob("*/pid"):
-            os.kill(int(file.read_text()), number)
+            for guard in children(int(file.read_text())):
+                os.kill(guard, number)
 
     def approve(self) -> None:
         """Signs one line. Guard lists the newest data first."""

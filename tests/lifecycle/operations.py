@@ -119,7 +119,7 @@ def rotate_keys_without_application(world: World, _: Random) -> None:
         notes.signal_copies(signal.SIGCONT)
         output, _ = second.communicate()
     assert second.returncode == 1 and "pass --no-snapshot" in output, output[-1500:]
-    deployment.apply("--no-snapshot", code=3)
+    deployment.apply("--restart-all", "--no-snapshot", code=3)
     notes.approve()
     deployment.apply()
     world.guestbook.check()
