@@ -11,8 +11,6 @@ use synod_election::Stall;
 use synod_wire::{Incarnation, Token};
 
 const SAMPLE_MS: u64 = 100;
-/// A disk that is slower than this counts as faulty.
-const HEALTHY_DISK_MS: u64 = 10;
 
 /// The faults of the machines and of the network. The chain's are not among them.
 #[derive(PartialEq, Eq)]
@@ -56,7 +54,7 @@ fn faults(world: &World) -> Faults {
                 .map(|it| it.peer.incarnation),
             is_stopping: world.replica(token).is_some_and(|it| it.is_stopping()),
             is_paused: process.is_paused(),
-            is_slow: process.disk_latency_ms.get() > HEALTHY_DISK_MS,
+            is_slow: process.has_slow_disk(),
             has_wrong_clock: process.clock_offset_ms.get() != 0,
             has_bad_disk: world.bad_disks.borrow().contains(&token),
             has_false_view: world.chain.false_views.borrow().contains_key(&token),
@@ -112,6 +110,18 @@ fn needs_misled_node(world: &World, faults: &Faults) -> bool {
     let leads = |token| world.replica(token).is_some_and(|it| it.leads());
     let is_leader = |token| world.chain.view().leader == Some(token) || leads(token);
     misled.any(|it| is_leader(it.token) || !could_elect(world, faults))
+}
+
+/// Whether the members are too few without a removed voter, which stops acknowledging when it reads of a later term.
+fn needs_removed_node(world: &World, faults: &Faults) -> bool {
+    let (members, replicas) = (world.running_members(), world.replicas());
+    let electorate = Vec::from_iter(members.iter().flat_map(|it| it.store.status().electorate));
+    let may_withdraw = |it: &Rc<Replica>| {
+        !world.tokens().contains(&it.peer.token)
+            && it.machine.reaches_chain()
+            && electorate.iter().any(|set| set.contains(&it.peer.token))
+    };
+    replicas.iter().any(may_withdraw) && !could_elect(world, faults)
 }
 
 /// Runs until the simulation ends. While the faults stay the same, it requires two things:
@@ -175,7 +185,7 @@ pub async fn monitor() {
         let stalled_ms = now - last_commit;
         let has_stopped = has_worked && is_clean && stalled_ms > 5 * config.timing.fail_ms;
         history.require(
-            !(config.fast_elections && has_stopped),
+            !(config.fast_elections && has_stopped) || needs_removed_node(&world, &known),
             Property::Progress,
             || {
                 format!(

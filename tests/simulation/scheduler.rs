@@ -19,6 +19,8 @@ use synod_log::runtime::SteadyClock;
 use synod_log::runtime::simulated::{Host, enter};
 use tokio::time::Instant;
 
+/// A disk that is slower than this counts as faulty.
+const HEALTHY_DISK_MS: u64 = 10;
 /// More steps than this at one instant mean that a task spins.
 const STEPS_PER_INSTANT_MAX: u64 = 2_000_000;
 
@@ -199,6 +201,8 @@ pub struct Process {
     clock: RefCell<SteadyClock>,
     pub clock_offset_ms: Cell<i64>,
     pub disk_latency_ms: Cell<u64>,
+    /// When the last operation ends that began while the disk was slow.
+    slow_until_ms: Cell<u64>,
 }
 
 impl Process {
@@ -212,7 +216,12 @@ impl Process {
             clock: SteadyClock::new(UNIX * 1_000).into(),
             clock_offset_ms: 0.into(),
             disk_latency_ms: 2.into(),
+            slow_until_ms: 0.into(),
         })
+    }
+
+    pub fn has_slow_disk(&self) -> bool {
+        self.disk_latency_ms.get() > HEALTHY_DISK_MS || now_ms() < self.slow_until_ms.get()
     }
 
     pub fn run(&self, future: impl Future<Output = ()> + 'static) {
@@ -282,6 +291,11 @@ impl Host for Process {
 
     fn disk_latency(&self) -> Duration {
         let ms = self.disk_latency_ms.get();
-        Duration::from_millis(random(ms.div_ceil(2)..=ms * 3 / 2))
+        let latency_ms = random(ms.div_ceil(2)..=ms * 3 / 2);
+        if ms > HEALTHY_DISK_MS {
+            self.slow_until_ms
+                .update(|it| it.max(now_ms() + latency_ms));
+        }
+        Duration::from_millis(latency_ms)
     }
 }
