@@ -46,7 +46,12 @@ fn accepts(input: &[u8]) -> bool {
             return false;
         }
     }
-    let opening = Files::open(dir.clone(), CLUSTER, LEADER, synod_fuzz::sample::application());
+    let opening = Files::open(
+        dir.clone(),
+        CLUSTER,
+        LEADER,
+        synod_fuzz::sample::application(),
+    );
     RUNTIME.block_on(opening).expect("a restored log opens");
     assert!(dir.join(RESTORED_MARKER).exists());
     true

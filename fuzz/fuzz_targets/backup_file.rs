@@ -6,8 +6,8 @@
 use libfuzzer_sys::fuzz_target;
 use std::io::{self, ErrorKind, Read, Write};
 use synod_agent::KeyEpoch;
-use synod_node::backup::{Decryptor, Encryptor, Header, Key, check_framing};
 use synod_fuzz::{memory::bounded, sample::CLUSTER, seed};
+use synod_node::backup::{Decryptor, Encryptor, Header, Key, check_framing};
 use synod_wire::Hash;
 
 const SECRET: [u8; 32] = [7; 32];

@@ -61,8 +61,9 @@ pub fn converse(surface: Surface, reported: &[u8], end: End) -> Vec<u8> {
     let (ours, theirs) = duplex(PIPE);
     RUNTIME.with(|runtime| {
         runtime.block_on(async {
-            let both =
-                async { tokio::join!(GUEST.converse(theirs, surface), client(ours, reported, end)).1 };
+            let both = async {
+                tokio::join!(GUEST.converse(theirs, surface), client(ours, reported, end)).1
+            };
             timeout(ENDS_WITHIN, both).await.unwrap_or_else(|_| {
                 panic!("expected the end of the conversation within {ENDS_WITHIN:?}, {end:?}")
             })

@@ -3,6 +3,7 @@
 use sha2::{Digest, Sha256};
 use std::sync::LazyLock;
 use synod_counter::{Add, ClientId, Command, Counter, Request, WriteKey};
+use synod_kv::monotonic::NamedCounters;
 use synod_kv::{self as kv, Kv, NamespaceCommand, Namespaces};
 use synod_ledger::Settlement;
 use synod_log::format::snapshot::SnapshotHeader;
@@ -10,7 +11,6 @@ use synod_log::format::types::{LogId, Membership};
 use synod_log::{
     Control, FeatureLevel, MemberKey, Outcome, Payload, Proposal, State, StateMachine,
 };
-use synod_kv::monotonic::NamedCounters;
 use synod_proof::{CounterAction, CounterRequest};
 use synod_wire::signed::FrameSigner;
 use synod_wire::trade::{Answer, Reply, Side};
@@ -185,8 +185,11 @@ fn later_counter_commands() -> [Command; 3] {
             count: 1,
         },
     ];
-    let offered =
-        FrameSigner::new(CLUSTER, LEADER, FIRST).sign_offers(&key(1), Clock::default(), &[offer(2)]);
+    let offered = FrameSigner::new(CLUSTER, LEADER, FIRST).sign_offers(
+        &key(1),
+        Clock::default(),
+        &[offer(2)],
+    );
     let batch = offered.expect("the offer is valid").batch().clone();
     [
         Command::Requests {
@@ -242,7 +245,7 @@ fn kv_commands() -> [kv::Command; 6] {
 
 /// The node's built-in state machines.
 pub fn application() -> synod_log::Application {
-synod_counter::register(synod_log::Application::default())
+    synod_counter::register(synod_log::Application::default())
         .with::<synod_kv::Kv>()
         .with::<synod_kv::monotonic::NamedCounters>()
         .with::<synod_kv::Namespaces>()
