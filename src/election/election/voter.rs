@@ -165,7 +165,9 @@ impl Voter {
                     .heartbeat(token)
                     .is_some_and(|it| it.role != Role::Candidate && it.term < term);
             let has_lost = leader_works && age_ms >= settings.gather_ms + view.fail_ms();
-            view.is_present(token) && !has_given_up && !has_lost
+            // A request can arrive before the heartbeat that shows its sender to be back.
+            let is_present = view.is_present(token) || age_ms < 2 * settings.heartbeat_ms;
+            is_present && !has_given_up && !has_lost
         });
         self.promise.take_if(|_| self.candidates.is_empty());
     }

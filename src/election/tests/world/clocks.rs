@@ -30,6 +30,17 @@ impl World {
         (UNIX * 1_000 + self.now).saturating_add_signed(self.nodes[&token].clocks.wall_ahead_ms)
     }
 
+    /// Whether a node has an uncommitted entry that the others reject once their clocks are right.
+    pub fn has_future_entry(&self) -> bool {
+        self.nodes.values().any(|node| {
+            let disk = &node.engine.disk;
+            let limit_ms = disk
+                .log_time_ms()
+                .max(UNIX * 1_000 + self.now + AHEAD_MAX_MS);
+            disk.log.iter().any(|entry| entry.time_ms > limit_ms)
+        })
+    }
+
     /// No endpoint answers, or all that it shows looks old.
     pub fn is_blind(&self, token: Token) -> bool {
         let node = &self.nodes[&token];

@@ -127,7 +127,7 @@ impl Disk {
         term_marks
     }
 
-    fn log_time_ms(&self) -> u64 {
+    pub fn log_time_ms(&self) -> u64 {
         let committed = self.log[..self.committed].iter();
         committed.map(|entry| entry.time_ms).max().unwrap_or(0)
     }

@@ -215,7 +215,8 @@ impl Run {
 
     /// Only when nothing else is broken, and a majority is left.
     fn older_disk(&mut self, token: Token) {
-        if !self.world.is_settled() || self.world.nodes.len() < 3 {
+        let world = &self.world;
+        if !world.is_settled() || world.nodes.len() < 3 || world.has_future_entry() {
             return;
         }
         self.clear();

@@ -275,6 +275,12 @@ fn the_whole_swarm_keeps_every_invariant() {
     survive(shifted(0..SEEDS));
 }
 
+/// The old leader signs a ballot just before it hears the candidate's heartbeat again.
+#[test]
+fn a_promise_holds_for_a_candidate_that_has_just_returned() {
+    survive(37..38);
+}
+
 /// Of four nodes one is muted, and one has entries dated two hours ahead. The other two need one of them.
 #[test]
 fn a_cold_start_replaces_a_winner_whose_entries_are_rejected() {
