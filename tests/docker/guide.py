@@ -8,7 +8,7 @@ from pathlib import Path
 import images
 import simulated
 from harness.guide import Reader, page_file
-from harness.tools import SYNOD, until
+from harness.tools import SYNOD, run, until
 from machine import TIMEOUT_S, report
 
 PAGE = "docs/start/production.md"
@@ -36,6 +36,9 @@ def lose_everything(reader):
     until("a backup", lambda: reader.backups() - earlier, timeout_s=TIMEOUT_S, every_s=2)
     for cvm in Path("deploy/simulator/vms").iterdir():
         shutil.rmtree(cvm)
+    # The simulator stops them one by one, and `--absent` gives up no CVM that still answers.
+    until("the nodes to stop", lambda: "--data-dir=simulator/vms/" not in run("ps", "-eww", "-o", "args"), TIMEOUT_S)
+    until("the copies to stop", lambda: not run("docker", "ps", "--quiet", "--filter=name=synod-shop"), TIMEOUT_S)
 
 
 def rehearse(reader):
