@@ -116,7 +116,7 @@ pub enum Refusal {
     },
     /// Too few members have confirmed a snapshot.
     #[error(
-        "the snapshot at entry {index} is confirmed by {same} of {others} other members, and needs more than half. Start the missing members, or remove one that is gone for good with synod contract deactivate. If most disks are lost, restart the leader and see synod recover"
+        "the snapshot at entry {index} is confirmed by {same} of {others} other members, and needs more than half. Start the missing members, or remove one that is gone for good with synod contract deactivate. If all are up to date, run etcdctl defrag. If most disks are lost, restart the leader and see synod recover"
     )]
     Unvouched {
         /// Its last entry.
