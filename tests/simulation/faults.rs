@@ -146,11 +146,7 @@ impl Fault {
     async fn change_voters(self, world: &World, victim: Token) {
         let voters = world.tokens().len();
         if voters == 3 || self == Join && voters == 4 {
-            let new = world.join();
-            let has_caught_up = async || world.has_caught_up(new);
-            world
-                .until("the new node has caught up", has_caught_up)
-                .await;
+            owner::await_new_node(world, world.join()).await;
             world.until_members_vote().await;
         }
         if self != Join {

@@ -1,9 +1,12 @@
 //! The token owners of random runs. They act only in the states for which the manual says that a cluster needs them.
 
+use crate::client::Client;
+use crate::damage::snapshot_hash;
 use crate::replica::Input;
-use crate::scheduler::sleep_ms;
+use crate::scheduler::{now_ms, sleep_ms};
 use crate::world::World;
 use std::time::Duration;
+use synod_etcd::pb;
 use synod_wire::Token;
 use tokio::time::timeout;
 
@@ -36,6 +39,35 @@ pub async fn attend(
         recover(world, victim).await;
     }
     healing().await;
+}
+
+/// Waits until a new node has caught up. If it needs a snapshot that only the leader has, the owners take the step
+/// under "A node cannot install a Raft snapshot" in docs/cluster/operate.md.
+pub async fn await_new_node(world: &World, new: Token) {
+    let mut due_ms = now_ms() + NOTICE_MS;
+    let has_caught_up = async || {
+        if now_ms() >= due_ms && need_snapshot(world) == 1 && leader_has_own_snapshot(world) {
+            tracing::info!("the owners defragment the store");
+            due_ms = now_ms() + NOTICE_MS;
+            let client = Client::at(world.leader());
+            let call = client
+                .call::<pb::DefragmentResponse>("Maintenance/Defragment", pb::DefragmentRequest {});
+            drop(timeout(STEP_TIMEOUT, call).await);
+        }
+        world.has_caught_up(new)
+    };
+    world
+        .until("the new node has caught up", has_caught_up)
+        .await;
+}
+
+fn leader_has_own_snapshot(world: &World) -> bool {
+    let hash = snapshot_hash(world, world.leader());
+    let holders = world
+        .tokens()
+        .into_iter()
+        .filter(|it| snapshot_hash(world, *it) == hash);
+    hash.is_some() && holders.eq([world.leader()])
 }
 
 /// Takes the steps under "Most disks are lost" in docs/cluster/recover.md, beginning with the victim's owner.

@@ -160,16 +160,24 @@ fn a_voter_that_needs_a_snapshot_does_not_hasten_a_membership() {
     assert_eq!(run(752_135_224, FAULTS_MS, &[]).violation, None);
 }
 
+fn run_with_damage(seed: u64) -> Outcome {
+    run(
+        seed,
+        FAULTS_MS,
+        &[Fault::DamagedDisks, Fault::Reorganisation],
+    )
+}
+
 #[test]
 #[ignore = ".ci/full soak"]
 fn random_damage_on_several_disks_violates_no_property() {
-    search(|seed| {
-        run(
-            seed,
-            FAULTS_MS,
-            &[Fault::DamagedDisks, Fault::Reorganisation],
-        )
-    });
+    search(run_with_damage);
+}
+
+#[test]
+#[ignore = ".ci/full soak"]
+fn a_defragmentation_lets_a_node_join_after_a_snapshot_from_memory() {
+    assert_eq!(run_with_damage(629_540_332).violation, None);
 }
 
 #[test]

@@ -4,7 +4,7 @@ use crate::client::Client;
 use crate::history::Property;
 use crate::scheduler::{chance, now_ms, random, sleep_ms, spawn};
 use crate::world::world;
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use synod_etcd::pb;
 
@@ -91,16 +91,25 @@ pub async fn lease_holder(ttl_s: u64, hold_ms: u64) -> Option<()> {
         .ok()
         .filter(|_| now_ms() < began + 1_000)?;
     let promised_ms = Rc::new(Cell::new(began + ttl_ms));
+    // The paused nodes that may still hold a keep-alive which this client has given up.
+    let holders = Rc::new(RefCell::new(Vec::new()));
     while now_ms() < began + hold_ms {
         let leaders = world.replicas().into_iter().filter(|it| it.leads());
         for client in leaders
             .map(|it| Client::at(it.peer.token))
             .chain([Client::anywhere()])
         {
-            let (promised_ms, sent) = (promised_ms.clone(), now_ms());
+            let (promised_ms, holders, sent) = (promised_ms.clone(), holders.clone(), now_ms());
             spawn(async move {
-                if let Ok(true) = client.keep_alive(id).await {
-                    promised_ms.update(|ms| ms.max(sent + ttl_ms));
+                match client.keep_alive(id).await {
+                    Ok(true) => promised_ms.update(|ms| ms.max(sent + ttl_ms)),
+                    Ok(false) => {}
+                    Err(_) => {
+                        let replicas = crate::world::world().replicas().into_iter();
+                        holders
+                            .borrow_mut()
+                            .extend(replicas.filter(|it| it.process.is_paused()));
+                    }
                 }
             });
         }
@@ -120,7 +129,12 @@ pub async fn lease_holder(ttl_s: u64, hold_ms: u64) -> Option<()> {
         }
         // A late keep-alive renews the lease, and so does an election among nodes that have lost track of it.
         let election = (world.chain.view().term, term_start);
-        let current = Some((election, Rc::strong_count(&promised_ms)));
+        holders.borrow_mut().retain(|it| it.process.is_paused());
+        let current = Some((
+            election,
+            Rc::strong_count(&promised_ms),
+            holders.borrow().len(),
+        ));
         if std::mem::replace(&mut resets, current) != current {
             since = history.available_ms.get();
         }
