@@ -2,6 +2,7 @@
 
 use crate::client::Client;
 use crate::history::Property;
+use crate::replica::Replica;
 use crate::scheduler::{chance, now_ms, random, sleep_ms, spawn};
 use crate::world::world;
 use std::cell::{Cell, RefCell};
@@ -78,6 +79,27 @@ pub async fn watcher(delivered: Rc<Cell<i64>>) {
     }
 }
 
+/// Sends one keep-alive. `promised_ms` is the time until which the lease must last.
+async fn renew(
+    client: Client,
+    (id, ttl_ms): (i64, u64),
+    promised_ms: Rc<Cell<u64>>,
+    holders: Rc<RefCell<Vec<Rc<Replica>>>>,
+) {
+    let sent = now_ms();
+    match client.keep_alive(id).await {
+        Ok(true) => promised_ms.update(|ms| ms.max(sent + ttl_ms)),
+        Ok(false) => {}
+        Err(_) => {
+            let paused = world()
+                .replicas()
+                .into_iter()
+                .filter(|it| it.process.is_paused());
+            holders.borrow_mut().extend(paused);
+        }
+    }
+}
+
 /// Takes a lease with one key, renews it each second for `hold_ms`, and waits for its end. Returns `None` if it could
 /// not take the lease.
 pub async fn lease_holder(ttl_s: u64, hold_ms: u64) -> Option<()> {
@@ -99,19 +121,12 @@ pub async fn lease_holder(ttl_s: u64, hold_ms: u64) -> Option<()> {
             .map(|it| Client::at(it.peer.token))
             .chain([Client::anywhere()])
         {
-            let (promised_ms, holders, sent) = (promised_ms.clone(), holders.clone(), now_ms());
-            spawn(async move {
-                match client.keep_alive(id).await {
-                    Ok(true) => promised_ms.update(|ms| ms.max(sent + ttl_ms)),
-                    Ok(false) => {}
-                    Err(_) => {
-                        let replicas = crate::world::world().replicas().into_iter();
-                        holders
-                            .borrow_mut()
-                            .extend(replicas.filter(|it| it.process.is_paused()));
-                    }
-                }
-            });
+            spawn(renew(
+                client,
+                (id, ttl_ms),
+                promised_ms.clone(),
+                holders.clone(),
+            ));
         }
         sleep_ms(1_000).await;
         history.require(
