@@ -229,7 +229,6 @@ async fn main() -> Result<()> {
     let batches = (STATE_BYTES * scale / (BATCH_LEN as f64 * VALUE_LEN as f64)).ceil() as u64;
 
     let mut world = World::bootstrapped().await;
-    world.raise().await;
     overwrite(&world, batches, 1, Duration::ZERO).await?;
     let mut samples = [Vec::new(), Vec::new()];
     tokio::select! {
