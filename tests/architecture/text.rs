@@ -23,22 +23,20 @@ fn no_unfinished_code_or_unscheduled_ignored_tests() {
     ];
     let mut faults = Vec::new();
     for (file, text) in rust_files() {
-        // An ignored test must name the stage that runs it.
-        let stage = match file.as_str() {
-            "tests/processes/image.rs" => "image",
-            "tests/processes/deploy/s3.rs" => "s3",
-            "tests/processes/upgrade.rs" | "tests/compat/data/migration.rs" => "upgrade",
-            "src/apps/volume/tests/main.rs" | "src/apps/volume/tests/failover.rs" => {
-                "volume-simulated"
+        // An ignored test must name the script that runs it.
+        let script = match file.as_str() {
+            "tests/processes/image.rs" => "release image",
+            "tests/processes/deploy/s3.rs" => "release s3",
+            "tests/processes/upgrade.rs" | "tests/compat/data/migration.rs" => "release upgrade",
+            _ if file.starts_with("tests/model/") => "release models",
+            _ if file.starts_with("tests/processes/") || file.starts_with("tests/compat/") => {
+                "release soak"
             }
-            _ => "soak",
+            _ => "search",
         };
-        let deferred = format!("{} = \".ci/full {stage}\"]", needles[0]);
-        // The gate runs the modules named `slow`.
-        let has_slow_module = text.contains("\nmod slow {");
-        let slow = format!("{} = \".ci/run\"]", needles[0]);
+        let scheduled = format!("{} = \".ci/{script}\"]", needles[0]);
         for (number, line) in text.lines().enumerate() {
-            let is_scheduled = line.trim() == deferred || has_slow_module && line.trim() == slow;
+            let is_scheduled = line.trim() == scheduled;
             if !is_scheduled && needles.iter().any(|needle| line.contains(needle)) {
                 faults.push(format!("{file}:{}: {}", number + 1, line.trim()));
             }

@@ -105,7 +105,7 @@ async fn deployment_of_040_stays_unchanged() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/release soak"]
 async fn deployment_of_040_upgrades_when_an_option_changes() -> Result<()> {
     let _turn = (turn().await, lock_ports()?);
     upgrade(&open_unchanged("0.4.0").await?, "kv-retention", "'5m'").await

@@ -203,7 +203,7 @@ async fn three_commands_lead_to_a_guarded_application() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/release soak"]
 async fn kills_during_every_kind_of_change_lose_nothing_and_pay_once() -> Result<()> {
     let (_turn, project) = (turn().await, Project::new()?);
     project.init("synod deploy --init simulator").await?;
@@ -261,7 +261,7 @@ async fn kills_during_every_kind_of_change_lose_nothing_and_pay_once() -> Result
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/release soak"]
 async fn a_cold_wallet_signs_each_transaction_once() -> Result<()> {
     let (_turn, project) = (turn().await, Project::new()?);
     let (owner, line) = (
@@ -287,7 +287,7 @@ async fn a_cold_wallet_signs_each_transaction_once() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/release soak"]
 async fn one_node_grows_to_three_and_the_owner_can_take_decisions_back() -> Result<()> {
     let (_turn, project) = (turn().await, Project::new()?);
     let others = "[node.2]\nhost = \"2\"\n\n[node.3]\nhost = \"3\"";

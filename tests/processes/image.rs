@@ -20,7 +20,7 @@ const SOON: Duration = Duration::from_secs(20);
 const STOP_WITHIN: Duration = Duration::from_secs(10);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = ".ci/full image"]
+#[ignore = ".ci/release image"]
 async fn three_containers_form_a_cluster_and_stop_gracefully_in_time() -> Result<()> {
     let Some(image) = image() else { return Ok(()) };
     let _turn = turn().await;
@@ -149,7 +149,7 @@ async fn keys_stay_inside(world: &World, id: u64, data: &Path) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = ".ci/full image"]
+#[ignore = ".ci/release image"]
 async fn a_crash_leaves_no_core_behind() -> Result<()> {
     let Some(image) = image() else { return Ok(()) };
     let mut world = World::new(1).await?;
@@ -190,7 +190,7 @@ async fn a_crash_leaves_no_core_behind() -> Result<()> {
 
 /// Names are resolved by the program itself (there is no libnss), and `https://` begins with a TLS hello.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = ".ci/full image"]
+#[ignore = ".ci/release image"]
 async fn dns_and_tls_work_in_an_empty_root() -> Result<()> {
     let (Some(image), Some(lan)) = (image(), Lan::new(2)?) else {
         return Ok(());
@@ -227,7 +227,7 @@ async fn dns_and_tls_work_in_an_empty_root() -> Result<()> {
 
 /// What a host may try: each is refused by name, and nothing was registered.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = ".ci/full image"]
+#[ignore = ".ci/release image"]
 async fn overriding_measured_options_or_hiding_the_agent_fails_startup() -> Result<()> {
     let Some(image) = image() else { return Ok(()) };
     let world = World::new(1).await?;
@@ -282,7 +282,7 @@ async fn overriding_measured_options_or_hiding_the_agent_fails_startup() -> Resu
 
 /// A volume of a few megabytes fills up: the node refuses and says why, and can be told to stop; what it acknowledged is there when there is room.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = ".ci/full image"]
+#[ignore = ".ci/release image"]
 async fn full_volume_loses_no_acknowledged_increment() -> Result<()> {
     let Some(image) = image() else { return Ok(()) };
     let mut world = World::new(1).await?;
@@ -329,7 +329,7 @@ async fn full_volume_loses_no_acknowledged_increment() -> Result<()> {
 
 /// Of what `scripts/image` built last; how large it may be, that script says of the optimised one.
 #[test]
-#[ignore = ".ci/full image"]
+#[ignore = ".ci/release image"]
 fn image_is_static_and_excludes_the_demo_commands() -> Result<()> {
     let Some(image) = image() else { return Ok(()) };
     let program = std::fs::read(image.join("synod"))?;

@@ -314,7 +314,7 @@ async fn refuses_the_migrated_directory(world: &mut World, released: &str) -> Re
 
 /// With `--max-feature-level`, the release reports what release 0.4.0 would.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = ".ci/full upgrade"]
+#[ignore = ".ci/release upgrade"]
 async fn an_older_voter_is_named_and_the_level_rises_once_it_is_gone() -> Result<()> {
     let (_turn, released) = (turn().await, std::env::var("SYNOD_RELEASED")?);
     let mut world = World::new(3).await?;

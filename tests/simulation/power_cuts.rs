@@ -160,7 +160,7 @@ fn compare(seed: u64, config: fn() -> Config) -> (Outcome, Option<[u64; 2]>) {
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn random_damage_on_one_disk_costs_no_more_than_a_stale_disk() {
     let all = std::sync::Mutex::new(Vec::new());
     search(|seed| {
@@ -178,14 +178,14 @@ fn random_damage_on_one_disk_costs_no_more_than_a_stale_disk() {
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn random_damage_on_any_disks_loses_no_write_that_has_a_good_copy() {
     let scenario = async |world: &World| several_bad_disks(world, Extent::KeepsCopies).await;
     search(|seed| simulate(seed, config, scenario));
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn random_damage_without_a_good_copy_loses_no_write_unasked() {
     let scenario = async |world: &World| several_bad_disks(world, Extent::Unlimited).await;
     search(|seed| simulate(seed, config, scenario));
@@ -201,7 +201,7 @@ fn is_caught(run: impl Fn(u64) -> Outcome, properties: &[Property]) -> bool {
 const LOSSES: [Property; 2] = [Property::Agreement, Property::Linearizability];
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn nodes_that_supply_no_copies_are_caught() {
     let scenario = async |world: &World| {
         world
@@ -215,7 +215,7 @@ fn nodes_that_supply_no_copies_are_caught() {
 
 /// A damaged disk does not vote below feature level 6.
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn a_damaged_disk_that_does_not_vote_is_caught() {
     let config = || Config {
         level: FeatureLevel::V5,
@@ -228,7 +228,7 @@ fn a_damaged_disk_that_does_not_vote_is_caught() {
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn damaged_disks_that_pass_for_intact_are_caught() {
     let scenario = async |world: &World| {
         world.hides_damage.set(true);

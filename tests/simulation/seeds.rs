@@ -155,7 +155,7 @@ fn random_faults_violate_no_property() {
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn a_voter_that_needs_a_snapshot_does_not_hasten_a_membership() {
     assert_eq!(run(752_135_224, FAULTS_MS, &[]).violation, None);
 }
@@ -169,19 +169,19 @@ fn run_with_damage(seed: u64) -> Outcome {
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn random_damage_on_several_disks_violates_no_property() {
     search(run_with_damage);
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn a_defragmentation_lets_a_node_join_after_a_snapshot_from_memory() {
     assert_eq!(run_with_damage(629_540_332).violation, None);
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn random_false_views_violate_no_property() {
     search(|seed| run(seed, FAULTS_MS, &[Fault::FalseView, Fault::PowerLoss]));
 }
@@ -251,7 +251,7 @@ mod slow {
     use super::*;
 
     #[test]
-    #[ignore = ".ci/run"]
+    #[ignore = ".ci/search"]
     fn a_seed_replays_exactly() {
         let outcome = run(2, FAULTS_MS / 2, &[]);
         assert!(outcome.revision > 50, "{outcome:?}");

@@ -78,7 +78,7 @@ fn a_thousand_hostile_documents_are_refused_without_a_panic_and_in_bounded_memor
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn ten_thousand_hostile_documents_are_refused_without_a_panic_and_in_bounded_memory() {
     refuses(count());
 }

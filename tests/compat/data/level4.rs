@@ -223,7 +223,7 @@ async fn released_data_opens_whole_and_accepts_writes() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/release soak"]
 async fn released_backup_restores() -> Result<()> {
     for archive in archives("level4_backup") {
         let _turn = turn().await;

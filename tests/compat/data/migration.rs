@@ -185,7 +185,7 @@ async fn the_oldest_sample_is_converted_after_a_kill() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = ".ci/full upgrade"]
+#[ignore = ".ci/release upgrade"]
 async fn each_sample_is_converted_after_a_kill_at_any_step() -> Result<()> {
     let _turn = turn().await;
     for call in CALLS {
@@ -208,7 +208,7 @@ async fn each_sample_is_converted_after_a_kill_at_any_step() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = ".ci/full upgrade"]
+#[ignore = ".ci/release upgrade"]
 async fn each_sample_is_served_while_a_voter_is_dead() -> Result<()> {
     let _turn = turn().await;
     for (version, _) in crate::releases() {

@@ -55,7 +55,7 @@ fn without_the_comparison_of_terms_a_deposed_leader_keeps_the_elected_one_out() 
 
 /// A reorganisation undoes an election, and another node is elected for the same term.
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/release models"]
 fn without_the_first_term_start_a_reorganisation_makes_two_leaders_of_one_term() {
     let (elections, writes, reorganisations) = (2, 0, 1);
     let budget = Budget {

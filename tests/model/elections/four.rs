@@ -41,7 +41,7 @@ fn any_of_four_restarts_with_a_disk_of_any_age() {
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/release models"]
 fn a_reorganisation_undoes_an_election_of_four() {
     let (elections, writes, reorganisations) = (2, 0, 1);
     holds(four(Budget {
@@ -123,7 +123,7 @@ fn with_a_rule_disabled_four_nodes_elect_a_leader_that_raft_refuses() {
 
 /// Two faults together, and a second election. `.ci/full model-deep` sets the limit.
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/release models"]
 fn further_searches_find_nothing_either() {
     let steps = std::env::var("SYNOD_MODEL_STEPS")
         .map_or(FURTHER_STEPS, |n| n.parse().expect("a number of steps"));

@@ -105,7 +105,7 @@ fn a_process_that_displaces_its_clone_must_recover() {
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/release models"]
 fn a_stale_disk_stays_untrusted_when_its_process_registers_again() {
     assert_eq!(
         failure(
@@ -121,7 +121,7 @@ fn a_stale_disk_stays_untrusted_when_its_process_registers_again() {
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/release models"]
 fn lost_seats_lose_no_write() {
     assert_eq!(
         failure(

@@ -50,7 +50,7 @@ fn nodes_restart_and_start_cold_with_the_disks_they_had() {
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/release models"]
 fn a_reorganisation_undoes_an_election() {
     let (elections, writes, reorganisations) = (2, 0, 1);
     holds(three(Budget {
@@ -72,7 +72,7 @@ fn a_reorganisation_undoes_an_election_and_a_node_restarts() {
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/release models"]
 fn an_endpoint_lies_to_one_node_and_another_restarts() {
     let (restarts, lies) = (1, 1);
     holds(three(Budget {
@@ -83,7 +83,7 @@ fn an_endpoint_lies_to_one_node_and_another_restarts() {
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/release models"]
 fn a_fourth_voter_is_added_and_seated() {
     let (writes, growth) = (0, 3);
     holds(three_and_a_joiner(Budget {
@@ -95,7 +95,7 @@ fn a_fourth_voter_is_added_and_seated() {
 
 /// The first change of the voters only. With the second and the seat, three million states more showed nothing new.
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/release models"]
 fn any_node_restarts_while_a_fourth_voter_is_added() {
     let (writes, restarts, growth) = (0, 1, 1);
     holds(three_and_a_joiner(Budget {

@@ -130,7 +130,7 @@ fn three_nodes_with_a_stale_disk_in_every_order_of_steps() {
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/release models"]
 fn all_three_nodes_restart() {
     holds(coarse(three(Budget {
         restarts: 3,
@@ -434,7 +434,7 @@ fn without_the_ballots_of_unseated_voters_three_of_four_elect_nobody() {
 
 /// All but the first take minutes, so only `.ci/full model-deep` runs them.
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/release models"]
 fn deep_searches() {
     a_third_voter_has_no_seat_yet();
     if std::env::var_os("SYNOD_MODEL_DEEP").is_none() {

@@ -238,7 +238,7 @@ fn voting_after_entries_of_a_later_term_loses_a_write() {
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/release models"]
 fn seven_voters_lose_nothing() {
     assert!(!loses_a_write(Bounds {
         voters: 7,
@@ -248,7 +248,7 @@ fn seven_voters_lose_nothing() {
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/release models"]
 fn a_window_beside_two_elections_loses_nothing() {
     assert!(!loses_a_write(FAST));
 }

@@ -200,7 +200,7 @@ fn a_recorded_leader_commits_in_its_round_with_a_follower_that_lacks_the_chain()
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/release models"]
 fn more_voters_and_longer_histories_lose_nothing() {
     for bounds in [
         THREE,

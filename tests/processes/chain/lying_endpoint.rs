@@ -55,7 +55,7 @@ async fn ends_or_serves(world: &mut World) -> Result<Option<ExitStatus>> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/release soak"]
 async fn node_rejects_the_lies_of_its_only_endpoint_and_then_recovers() -> Result<()> {
     let _turn = turn().await;
     let mut world = World::new(3).await?;

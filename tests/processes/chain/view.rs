@@ -257,7 +257,7 @@ fn outage() -> Duration {
 const NO_ELECTION: &str = "an election cannot complete";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/release soak"]
 async fn writes_continue_and_elections_wait_while_the_chain_is_halted_or_unreachable() -> Result<()>
 {
     let _turn = turn().await;

@@ -134,7 +134,7 @@ impl Site {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/release soak"]
 async fn only_what_the_contract_has_listed_for_the_delay_counts() -> Result<()> {
     let _turn = turn().await;
     let site = Site::deploy("\"1h\"").await?;
@@ -178,7 +178,7 @@ async fn only_what_the_contract_has_listed_for_the_delay_counts() -> Result<()> 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/release soak"]
 async fn first_files_outlast_an_upgrade_all_hosts_a_rotation_and_an_rpc_outage() -> Result<()> {
     let _turn = turn().await;
     let mut site = Site::deploy("\"2s\"").await?;

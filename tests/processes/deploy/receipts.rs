@@ -10,7 +10,7 @@ async fn verify(project: &Project, receipt: usize, code: i32) -> Result<String> 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/release soak"]
 async fn receipts_verify_after_every_change_until_their_release_is_struck_out() -> Result<()> {
     let (_turn, project) = (turn().await, Project::new()?);
     let file = project.dir.path().join(POLICY);
@@ -76,7 +76,7 @@ async fn receipts_verify_after_every_change_until_their_release_is_struck_out() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/release soak"]
 async fn a_smaller_quorum_counts_from_the_time_at_which_the_node_left() -> Result<()> {
     let (_turn, project) = (turn().await, Project::new()?);
     let fourth = "[node.4]\nhost = 4\n[node.1]";

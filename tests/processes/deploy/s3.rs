@@ -68,7 +68,7 @@ async fn start_seaweedfs(dir: &Path) -> Result<Child> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = ".ci/full s3"]
+#[ignore = ".ci/release s3"]
 async fn a_bucket_keeps_the_backups_and_restores_the_cluster() -> Result<()> {
     let (_turn, project) = (turn().await, Project::with_backups(TABLE).await?);
     let dir = project.dir.path();

@@ -30,7 +30,7 @@ async fn deploy(project: &Project, is_strict: bool, survives: bool) -> Result<()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/release soak"]
 async fn a_fourth_node_brings_the_protection_and_only_the_file_ends_it() -> Result<()> {
     let (_turn, project) = (turn().await, Project::new()?);
     project.init("synod deploy --init simulator").await?;

@@ -52,7 +52,7 @@ async fn random_requests_get_the_same_responses_as_from_etcd() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/release soak"]
 async fn every_method_field_and_error_gets_the_same_response_as_from_etcd() -> Result<()> {
     compare_with_etcd(STEPS).await
 }

@@ -130,7 +130,7 @@ async fn is_caught_muted(world: &World, id: u64) -> Result<bool> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/release soak"]
 async fn acknowledged_writes_survive_random_crashes() -> Result<()> {
     let _turn = turn_alone().await;
     let times = std::env::var("SYNOD_DEATHS").map_or(5, |n| n.parse().expect("a number"));

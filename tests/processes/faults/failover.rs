@@ -75,7 +75,7 @@ fn time_of_day(line: &str) -> Option<f64> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/release soak"]
 async fn increments_continue_after_leader_crash() -> Result<()> {
     let _turn = turn_alone().await;
     let kills = std::env::var("SYNOD_KILLS").map_or(2, |n| n.parse().expect("a number"));

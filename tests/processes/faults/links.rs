@@ -40,7 +40,7 @@ async fn a_peer_with_a_long_heartbeat_interval_is_named_in_one_warning() -> Resu
 
 /// The limit is on the leader's interface, so its heartbeats to every node queue behind the snapshot.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/release soak"]
 async fn a_snapshot_crosses_one_megabit_without_a_false_failure() -> Result<()> {
     let _turn = turn_alone().await;
     let Some(lan) = Lan::new(5)? else {

@@ -76,7 +76,7 @@ async fn deactivate(world: &World, id: u64) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/release soak"]
 async fn a_leader_with_a_hung_disk_is_replaced() -> Result<()> {
     if !may_mount("hung disk") {
         return Ok(());

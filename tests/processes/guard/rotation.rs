@@ -277,7 +277,7 @@ impl Cluster {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/release soak"]
 async fn the_log_a_backup_and_guarded_directories_survive_a_new_root() -> Result<()> {
     if !Path::new("/dev/fuse").exists() {
         skipped("key rotation", "/dev/fuse");

@@ -245,7 +245,7 @@ async fn hurry(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/release soak"]
 async fn a_flood_of_hostile_datagrams_is_refused_counted_and_never_answered() -> Result<()> {
     let _turn = turn_alone().await;
     let count = std::env::var("SYNOD_FLOOD").map_or(10_000, |n| n.parse().expect("a number"));

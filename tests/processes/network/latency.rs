@@ -70,7 +70,7 @@ async fn handed_over(class: &Class) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/release soak"]
 async fn distant_members_write_read_and_replace_their_leader() -> Result<()> {
     let _turn = turn_alone().await;
     let options = as_deployed()?;
@@ -103,7 +103,7 @@ async fn term(class: &Class, node: u64) -> Result<u64> {
 
 /// The default options, and 200 ms each way between all hosts, the chain's included.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/release soak"]
 async fn distant_members_bootstrap_write_read_and_fail_over_in_one_election() -> Result<()> {
     let _turn = turn_alone().await;
     let Some(lan) = Lan::on_switch(4)? else {
@@ -143,7 +143,7 @@ async fn distant_members_bootstrap_write_read_and_fail_over_in_one_election() ->
 
 /// The shipped transport is TCP, which stalls for much longer than the shipped timeout under such loss.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/release soak"]
 async fn packet_loss_between_distant_members_causes_no_election() -> Result<()> {
     let _turn = turn_alone().await;
     let options = as_deployed()?;

@@ -14,7 +14,7 @@ async fn term(class: &Class, node: u64) -> Result<u64> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/release soak"]
 async fn a_leader_stays_while_a_fifth_of_all_frames_is_lost() -> Result<()> {
     let _turn = turn_alone().await;
     // else whoever has the highest id would take over after a while

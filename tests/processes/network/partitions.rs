@@ -190,7 +190,7 @@ async fn trades_again(class: &Class, node: u64) -> Result<()> {
 
 /// One class for both, in which the highest id takes over soon, and which has room for a fourth machine.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/release soak"]
 async fn partitioned_highest_id_does_not_lead() -> Result<()> {
     let _turn = turn().await;
     let soon = ["--preempt-after", "2"].map(str::to_owned);
@@ -268,7 +268,7 @@ async fn a_fourth_node_joins_while_the_highest_leads_nobody(class: &mut Class) -
 
 /// A cut in one direction also leaves TCP links half open, which the simulation does not model.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/release soak"]
 async fn a_leader_that_only_sends_or_only_receives_is_replaced() -> Result<()> {
     let _turn = turn().await;
     let Some((class, mut leader)) = led_with(3, 0, &["--no-preempt".to_owned()]).await? else {

@@ -143,7 +143,7 @@ async fn comes_back(world: &mut World, lost: u64, value: u64) -> Result<[f64; 2]
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/release soak"]
 async fn a_node_that_lost_its_disk_catches_up_from_compacted_logs() -> Result<()> {
     let _turn = turn_alone().await;
     let length = Length::asked_for();

@@ -42,7 +42,7 @@ impl Signer {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/release soak"]
 async fn clones_sign_one_message_for_each_height() -> Result<()> {
     let _turn = turn().await;
     let mut up = Up::with_flags(3, &["--apps", "1"])?;

@@ -31,7 +31,7 @@ const WEATHERS: [(u8, u64); 4] = [(0, 200), (10, 200), (30, 100), (50, 50)];
 
 /// Frames come late, doubled, turned around or never; for a while one node does not hear another. Then all is well.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/release soak"]
 async fn every_trade_is_decided_and_queues_drain_under_network_faults() -> Result<()> {
     let _turn = turn_alone().await;
     let stays = ["--no-preempt".to_owned()];

@@ -397,7 +397,7 @@ async fn settled_without(world: &World, party: u64, leader: u64, trade: &str) ->
 
 /// `src/ledger/tests/world/crashes.rs` tries a crash at each step of a trade.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/release soak"]
 async fn a_party_that_crashes_before_the_settlement_reports_it_after_its_restart() -> Result<()> {
     let _turn = turn().await;
     let mut world = World::led_with(&PATIENT).await?;
@@ -500,7 +500,7 @@ pub async fn show_the_same(world: &World, one: u64, other: u64) -> Result<()> {
 
 /// A member that comes when the log is long: it gets log, balances, trades and clock, and trades.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/release soak"]
 async fn a_late_joiner_gets_everything_there_was() -> Result<()> {
     let _turn = turn_alone().await;
     let mut world = World::founded(support::anvil::TestChain::chosen()?, 3, 2).await?;

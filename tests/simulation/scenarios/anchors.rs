@@ -22,7 +22,7 @@ async fn until_anchored(world: &World) {
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn disks_below_the_anchor_need_owners_and_the_recovery_is_anchored_at_once() {
     passes(hourly(Config::deployed()), async |world| {
         until_anchored(world).await;
@@ -78,7 +78,7 @@ fn dropped_anchors_pause_writes_until_one_is_mined() {
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn requested_anchors_are_sent_at_once_within_their_limits() {
     passes(hourly(Config::deployed()), async |world| {
         until_anchored(world).await;
@@ -122,7 +122,7 @@ mod slow {
     use super::*;
 
     #[test]
-    #[ignore = ".ci/run"]
+    #[ignore = ".ci/search"]
     fn a_clean_shutdown_of_all_nodes_anchors_the_last_write() {
         for config in [Config::deployed(), Config::shipped()] {
             passes(hourly(config), async |world| {

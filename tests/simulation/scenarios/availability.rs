@@ -219,19 +219,19 @@ fn committing_percent(nodes: u64) -> u64 {
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn three_voters_commit_for_most_of_the_time_with_a_majority() {
     assert!(committing_percent(3) >= 70);
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn five_voters_commit_for_most_of_the_time_with_a_majority() {
     assert!(committing_percent(5) >= 75);
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn a_volume_commits_under_overlapping_faults_of_five_plain_voters() {
     let plain = || Config {
         strict_signing: false,
@@ -241,13 +241,13 @@ fn a_volume_commits_under_overlapping_faults_of_five_plain_voters() {
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn a_volume_commits_under_overlapping_faults_of_four_strict_voters() {
     assert!(signing_percent(|| strict(4)) >= 42);
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn a_volume_commits_under_overlapping_faults_of_six_strict_voters() {
     assert!(signing_percent(|| strict(6)) >= 48);
 }

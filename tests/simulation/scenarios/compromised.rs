@@ -142,13 +142,13 @@ fn deceiving_seed(mut seeds: Range<u64>, waived: Option<SigningRule>) -> Option<
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn many_random_liars_deceive_no_client() {
     assert_eq!(deceiving_seed(0..60, None), None);
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn without_any_one_rule_a_random_liar_deceives_the_client() {
     use SigningRule::{ColdStart, Restart, Snapshot, VoterList};
     for rule in [Restart, ColdStart, Snapshot, VoterList] {
@@ -280,7 +280,7 @@ async fn assert_barred(world: &World, liar: Token) {
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn a_proof_binds_a_liar_that_registers_again_before_it_arrives() {
     passes(preempting(), async |world| {
         let (liar, proof) = lie_once(world).await;
@@ -329,7 +329,7 @@ fn signatures_from_before_and_after_a_rollback_frame_nobody() {
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn a_voter_of_three_that_was_down_convicts_a_liar_that_has_restarted() {
     passes(Config::local(), async |world| {
         let [token, witness, absent] = world.by_role().try_into().unwrap();
@@ -414,7 +414,7 @@ async fn signed_cold_starts(world: &World, node: Token) -> u64 {
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn signing_resumes_after_a_snapshot_or_a_restart_and_overlapping_restarts_count_a_cold_start() {
     passes(strict(), async |world| {
         let [leader, first, second, _] = world.by_role().try_into().unwrap();
@@ -445,7 +445,7 @@ mod slow {
     use super::*;
 
     #[test]
-    #[ignore = ".ci/run"]
+    #[ignore = ".ci/search"]
     fn a_conviction_outlasts_restarts_and_lost_disks_until_an_owner_adopts_a_new_wallet() {
         passes(preempting(), async |world| {
             let ((liar, proof), honest) = (lie_once(world).await, [1, 2, 3].map(Token));
@@ -492,14 +492,14 @@ mod slow {
     }
 
     #[test]
-    #[ignore = ".ci/run"]
+    #[ignore = ".ci/search"]
     fn a_random_liar_among_four_deceives_no_client() {
         assert_eq!(deceiving_seed(1..3, None), None);
     }
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn a_false_conviction_ends_although_the_accused_has_registered_again_meanwhile() {
     passes(four(), async |world| {
         let (liar, misled, accused) = frame_through_an_endpoint(world).await;

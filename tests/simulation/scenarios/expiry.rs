@@ -36,7 +36,7 @@ async fn until_back(world: &World, tokens: &[Token]) {
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn a_bare_majority_registers_again_without_a_cold_start() {
     let (slow, fast) = (Config::deployed, Config::shipped);
     for (config, nodes, dead) in [

@@ -25,7 +25,7 @@ fn mislead(world: &World, node: Token) {
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn a_node_that_registers_in_a_false_term_names_the_cause_and_registers_again() {
     passes(shipped(), async |world| {
         let (node, term) = (Token(1), world.chain.view().term);
@@ -43,7 +43,7 @@ fn a_node_that_registers_in_a_false_term_names_the_cause_and_registers_again() {
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn voters_that_all_acted_in_a_false_term_serve_again() {
     passes(shipped(), async |world| {
         world.until_window_opens().await;
@@ -73,7 +73,7 @@ fn four_on_chain() -> Config {
 
 /// The misled leader is up to date, but signs no ballot for the chain's next term.
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn three_of_four_start_cold_beside_a_voter_in_a_false_term() {
     passes(four_on_chain(), async |world| {
         let nodes = world.by_role();
@@ -88,7 +88,7 @@ fn three_of_four_start_cold_beside_a_voter_in_a_false_term() {
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn three_of_four_start_cold_beside_a_voter_without_the_chain() {
     passes(four_on_chain(), async |world| {
         let nodes = world.by_role();

@@ -32,7 +32,7 @@ async fn serving(node: Token, step: impl Future<Output = ()>) {
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn a_move_and_a_preemption_fail_no_request_while_blocks_have_stopped() {
     let timing = Settings {
         preempt_after_ms: Some(100),
@@ -66,7 +66,7 @@ fn a_move_and_a_preemption_fail_no_request_while_blocks_have_stopped() {
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn a_move_through_a_halted_chain_pauses_writes_no_longer_than_a_failover() {
     let config = Config {
         confirmations: 12,
@@ -88,7 +88,7 @@ fn a_move_through_a_halted_chain_pauses_writes_no_longer_than_a_failover() {
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn the_last_two_nodes_can_restart_cleanly_in_turn() {
     for config in [Config::shipped(), Config::deployed()] {
         passes(config, async |world| {
@@ -140,7 +140,7 @@ mod slow {
     use super::*;
 
     #[test]
-    #[ignore = ".ci/run"]
+    #[ignore = ".ci/search"]
     fn a_rolling_restart_fails_no_request() {
         passes(Config::shipped(), async |world| {
             for (node, other) in [(3, 1), (2, 3), (1, 2)].map(|(a, b)| (Token(a), Token(b))) {

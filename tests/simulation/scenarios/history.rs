@@ -16,7 +16,7 @@ const KEYSPACES: [Option<Address>; 2] = [None, Some(Address([7; 20]))];
 
 /// At feature level 2 only the leader's compaction keeps the store from filling.
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn expiring_leases_do_not_starve_compaction() {
     passes(
         Config {
@@ -31,7 +31,7 @@ fn expiring_leases_do_not_starve_compaction() {
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn history_stays_until_writes_need_its_space() {
     for app in KEYSPACES {
         passes(
@@ -87,7 +87,7 @@ fn a_defragmentation_purges_the_log_of_every_running_node() {
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn each_recovery_from_the_same_disk_gets_new_revisions() {
     for app in KEYSPACES {
         passes(

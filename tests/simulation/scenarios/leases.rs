@@ -16,7 +16,7 @@ async fn left_s(world: &World, id: i64) -> i64 {
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn an_abandoned_lease_ends_although_the_leader_keeps_pausing() {
     for app in [None, Some(Address([7; 20]))] {
         passes(
@@ -37,7 +37,7 @@ fn an_abandoned_lease_ends_although_the_leader_keeps_pausing() {
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn a_clock_step_affects_neither_leases_nor_writes() {
     passes(Config::deployed(), async |world| {
         let (term, client) = (world.chain.view().term, Client::anywhere());
@@ -85,7 +85,7 @@ fn keep_alives_write_nothing() {
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn a_lease_keeps_its_age_through_a_rolling_restart_but_not_through_a_blackout() {
     passes(Config::deployed(), async |world| {
         let id = Client::anywhere().grant(0, 3_600).await.unwrap();
@@ -106,7 +106,7 @@ fn a_lease_keeps_its_age_through_a_rolling_restart_but_not_through_a_blackout() 
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn a_lease_keeps_its_age_if_each_restart_follows_the_last_as_soon_as_that_node_is_ready() {
     passes(Config::shipped(), async |world| {
         let id = Client::anywhere().grant(0, 3_600).await.unwrap();
@@ -179,7 +179,7 @@ fn a_reused_id_starts_a_new_lease() {
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn leases_are_held_and_end_across_an_upgrade() {
     passes(
         Config {
@@ -258,7 +258,7 @@ mod slow {
     }
 
     #[test]
-    #[ignore = ".ci/run"]
+    #[ignore = ".ci/search"]
     fn a_lease_keeps_its_age_when_the_leader_leaves() {
         passes(Config::local(), async |world| {
             let change = async {
@@ -270,7 +270,7 @@ mod slow {
     }
 
     #[test]
-    #[ignore = ".ci/run"]
+    #[ignore = ".ci/search"]
     fn a_lease_keeps_its_age_at_the_first_election_after_a_change_of_voters() {
         passes(Config::deployed(), async |world| {
             let change = async {
@@ -288,7 +288,7 @@ mod slow {
     }
 
     #[test]
-    #[ignore = ".ci/run"]
+    #[ignore = ".ci/search"]
     fn a_leader_without_a_quorum_renews_nothing_and_the_outage_does_not_count() {
         passes(Config::deployed(), async |world| {
             let client = Client::at(world.leader());
@@ -310,7 +310,7 @@ mod slow {
     }
 
     #[test]
-    #[ignore = ".ci/run"]
+    #[ignore = ".ci/search"]
     fn a_successor_that_missed_a_renewal_honours_it() {
         for restarts_witness in [false, true] {
             passes(Config::deployed(), async move |world| {
@@ -335,7 +335,7 @@ mod slow {
     }
 
     #[test]
-    #[ignore = ".ci/run"]
+    #[ignore = ".ci/search"]
     fn a_lease_keeps_its_age_although_a_voter_applies_its_grant_late() {
         passes(Config::local(), async |world| {
             let (leader, late) = (world.leader(), world.by_role()[1]);

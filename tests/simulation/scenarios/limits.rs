@@ -29,7 +29,7 @@ async fn one_stale_disk(world: &World) {
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn one_stale_disk_loses_a_write_only_at_tolerance_0() {
     let tolerance = RollbackTolerance::Disks(0);
     violates(
@@ -79,7 +79,7 @@ async fn all_disks_stale(world: &World) {
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn a_rollback_of_all_disks_loses_only_writes_that_are_not_anchored() {
     let anchored = |anchor_interval_ms| Config {
         anchor_interval_ms,
@@ -128,7 +128,7 @@ async fn reorganisation_and_stale_disk(world: &World) {
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn only_an_even_number_of_voters_survives_a_deep_reorganisation_and_one_stale_disk() {
     passes(voters(6), reorganisation_and_stale_disk);
     passes(voters(4), reorganisation_and_stale_disk);
@@ -162,7 +162,7 @@ async fn stale_disk_and_snapshot(world: &World) {
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn one_stale_disk_and_one_node_that_needs_a_snapshot_stop_only_three_voters() {
     let config = |nodes| Config {
         snapshot_after_bytes: 1 << 10,
@@ -182,7 +182,7 @@ async fn owners_recover(world: &World, is_stuck: impl Fn() -> bool) {
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn the_owners_recover_three_voters_that_cannot_confirm_a_snapshot() {
     for config in [Config::deployed(), Config::shipped()] {
         let config = Config {
@@ -197,7 +197,7 @@ fn the_owners_recover_three_voters_that_cannot_confirm_a_snapshot() {
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn the_owners_recover_three_voters_that_restart_with_two_damaged_disks() {
     passes(Config::deployed(), async |world| {
         for node in [1, 2] {

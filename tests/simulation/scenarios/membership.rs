@@ -95,7 +95,7 @@ mod slow {
     use super::*;
 
     #[test]
-    #[ignore = ".ci/run"]
+    #[ignore = ".ci/search"]
     fn fast_elections_resume_after_a_new_voter_and_after_a_removed_leader() {
         passes(Config::shipped(), async |world| {
             every(1_000, operation);
@@ -117,7 +117,7 @@ mod slow {
     }
 
     #[test]
-    #[ignore = ".ci/run"]
+    #[ignore = ".ci/search"]
     fn new_members_catch_up_from_a_snapshot_and_count_for_the_quorum() {
         let config = Config {
             snapshot_after_bytes: 1 << 10,
@@ -137,7 +137,7 @@ mod slow {
     }
 
     #[test]
-    #[ignore = ".ci/run"]
+    #[ignore = ".ci/search"]
     fn no_election_is_paid_for_without_a_raft_quorum() {
         passes(founders(4), async |world| {
             let [leader, dead, first, second] = world.by_role().try_into().unwrap();
@@ -160,7 +160,7 @@ mod slow {
     }
 
     #[test]
-    #[ignore = ".ci/run"]
+    #[ignore = ".ci/search"]
     fn the_last_member_gets_the_writes_that_only_removed_nodes_have() {
         for starts_first in [true, false] {
             passes(trusting_disks(), async move |world| {
@@ -185,7 +185,7 @@ mod slow {
 
     /// The boot takes longer than removed nodes would wait for a leader that does without them.
     #[test]
-    #[ignore = ".ci/run"]
+    #[ignore = ".ci/search"]
     fn removed_nodes_wait_for_the_last_members_slow_boot() {
         passes(trusting_disks(), async |world| {
             let (stays, removed) = follower_and_rest(world);

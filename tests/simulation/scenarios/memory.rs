@@ -114,7 +114,7 @@ fn a_burst_stops_at_a_followers_capacity_and_puts_resume_after_deletes() {
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn overwrites_displace_history_and_are_never_refused() {
     for app in KEYSPACES {
         passes(
@@ -175,7 +175,7 @@ fn a_put_that_keeps_its_value_costs_that_value() {
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn a_capacity_outlasts_the_leader_and_a_reboot_until_its_member_has_more_memory() {
     passes(Config::local(), async |world| {
         let small = shrink_follower(world, CAPACITY_BYTES).await;

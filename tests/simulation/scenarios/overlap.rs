@@ -88,7 +88,7 @@ fn the_leader_can_die_while_only_a_new_voter_hears_it() {
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn a_promise_ends_when_its_candidate_dies() {
     let config = Config {
         fast_elections: false,
@@ -115,7 +115,7 @@ mod slow {
     use super::*;
 
     #[test]
-    #[ignore = ".ci/run"]
+    #[ignore = ".ci/search"]
     fn short_pauses_do_not_delay_a_later_failover() {
         passes(Config::shipped(), async |world| {
             world.until_window_opens().await;
@@ -132,7 +132,7 @@ mod slow {
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn four_and_five_voters_survive_the_death_of_the_leader_while_a_follower_is_stopped() {
     for nodes in [4, 5] {
         passes(voters(nodes), async |world| {
@@ -147,7 +147,7 @@ fn four_and_five_voters_survive_the_death_of_the_leader_while_a_follower_is_stop
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn rounds_in_quick_succession_share_one_recording() {
     passes(Config::shipped(), async |world| {
         world.until_window_opens().await;
@@ -164,7 +164,7 @@ fn rounds_in_quick_succession_share_one_recording() {
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn five_voters_keep_fast_elections_while_one_lacks_the_chain() {
     passes(voters(5), async |world| {
         world.until_window_opens().await;
@@ -179,7 +179,7 @@ fn five_voters_keep_fast_elections_while_one_lacks_the_chain() {
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn a_leader_without_the_chain_hands_over_so_that_a_restarted_voter_is_served() {
     passes(voters(5), async |world| {
         world.until_window_opens().await;
@@ -195,7 +195,7 @@ fn a_leader_without_the_chain_hands_over_so_that_a_restarted_voter_is_served() {
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn four_and_five_voters_survive_a_dead_node_and_a_crash_of_the_leader() {
     for nodes in [4, 5] {
         passes(voters(nodes), async |world| {

@@ -52,7 +52,7 @@ mod slow {
     use super::*;
 
     #[test]
-    #[ignore = ".ci/run"]
+    #[ignore = ".ci/search"]
     fn a_leader_that_only_sends_or_only_receives_is_replaced() {
         passes(Config::deployed(), async |world| {
             for sends in [true, false] {
@@ -74,7 +74,7 @@ mod slow {
 
     /// The requests that arrived during the pause are the first thing that it sees, and the history checks their answers.
     #[test]
-    #[ignore = ".ci/run"]
+    #[ignore = ".ci/search"]
     fn a_paused_leader_answers_nothing_from_its_old_state() {
         passes(Config::deployed(), async |world| {
             let (old, process) = (world.leader(), world.process(world.leader()));

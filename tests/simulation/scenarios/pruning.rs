@@ -52,7 +52,7 @@ async fn write_until_pruned(world: &World, nodes: &[Token], size: u64) {
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn a_cold_start_checks_an_old_anchor_and_one_that_was_mined_late() {
     let anchor_interval_ms = Some(1_000);
     passes(
@@ -110,7 +110,7 @@ fn stored_operations_keep_their_leaves_for_eight_windows() {
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn leaves_that_every_node_has_lost_are_outgrown() {
     passes(pruning(), async |world| {
         let all = world.tokens();
@@ -156,7 +156,7 @@ fn a_long_absent_voter_signs_again_although_another_is_down() {
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn a_voter_whose_root_nobody_can_prove_needs_all_three_others() {
     passes(strict(), async |world| {
         let nodes: [Token; 4] = world.by_role().try_into().unwrap();
@@ -186,7 +186,7 @@ fn a_voter_whose_root_nobody_can_prove_needs_all_three_others() {
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn a_voter_that_is_moved_to_a_pruned_fork_does_not_sign_it() {
     passes(strict(), async |world| {
         let [leader, alone, moved, _] = world.by_role().try_into().unwrap();

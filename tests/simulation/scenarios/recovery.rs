@@ -172,7 +172,7 @@ mod slow {
 
     /// Its disk is complete, so nothing is given up. The consent only lets it accept the snapshot.
     #[test]
-    #[ignore = ".ci/run"]
+    #[ignore = ".ci/search"]
     fn an_owners_consent_lets_a_lagging_node_install_a_snapshot_in_a_cold_start() {
         passes(compacting(), async |world| {
             let [leader, away, dead] = world.by_role().try_into().unwrap();
@@ -188,7 +188,7 @@ mod slow {
     }
 
     #[test]
-    #[ignore = ".ci/run"]
+    #[ignore = ".ci/search"]
     fn a_stale_disk_and_a_lagging_node_wait_for_the_node_that_has_the_writes() {
         passes(Config::deployed(), async |world| {
             let [leader, stale, lagging] = world.by_role().try_into().unwrap();
@@ -215,7 +215,7 @@ mod slow {
     }
 
     #[test]
-    #[ignore = ".ci/run"]
+    #[ignore = ".ci/search"]
     fn an_owners_recovery_installs_a_snapshot_from_the_last_remaining_disk() {
         passes(compacting(), async |world| {
             let [leader, first, second] = world.by_role().try_into().unwrap();
@@ -236,7 +236,7 @@ mod slow {
     }
 
     #[test]
-    #[ignore = ".ci/run"]
+    #[ignore = ".ci/search"]
     fn disks_from_before_the_term_mark_need_a_majority_of_owners() {
         passes(Config::deployed(), async |world| {
             let nodes = world.tokens();

@@ -91,7 +91,7 @@ async fn with_a_lost_disk(world: &World) {
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn five_and_seven_voters_survive_a_forgotten_election() {
     passes(voters(5), with_a_stale_disk);
     passes(voters(5), with_a_lost_disk);
@@ -107,7 +107,7 @@ fn three_voters_survive_a_forgotten_election_from_level_6_on() {
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn a_lost_disk_does_not_revive_the_old_leader_of_three() {
     let level = FeatureLevel::V5;
     passes(Config { level, ..voters(3) }, with_a_lost_disk);
@@ -116,7 +116,7 @@ fn a_lost_disk_does_not_revive_the_old_leader_of_three() {
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn a_lost_disk_of_three_needs_its_owner_only_beside_a_dead_voter() {
     passes(voters(3), async |world| {
         world.power_off(Token(1));
@@ -157,7 +157,7 @@ async fn forget_an_election_after_a_vacancy(world: &World, old_leader_votes: boo
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn after_a_vacancy_only_the_vote_of_the_last_leader_ends_the_wait() {
     for old_leader_votes in [false, true] {
         passes(on_chain(3), async move |world| {
@@ -189,7 +189,7 @@ async fn resume_beside_a_voter_without_the_write(world: &World) {
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn a_restored_leader_does_not_resume_with_a_stale_disk() {
     let config = Config {
         delay_ms: 10,
@@ -204,7 +204,7 @@ fn a_restored_leader_does_not_resume_with_a_stale_disk() {
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn a_window_does_not_count_a_new_session_with_a_listed_incarnation() {
     passes(voters(5), async |world| {
         let (before, copy) = (world.chain.view(), world.copy_disk(Token(1)));
@@ -282,7 +282,7 @@ fn a_removed_winner_ends_all_windows(terms_ahead: u64, is_open: bool) {
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn no_window_opens_in_a_term_that_a_reorganisation_has_brought_back() {
     // After any window in this term, the nodes would defer the later term.
     a_removed_winner_ends_all_windows(1, false);
@@ -302,7 +302,7 @@ fn no_window_opens_in_a_term_that_a_reorganisation_has_brought_back() {
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn a_false_term_far_ahead_causes_restarts_and_no_recording() {
     passes(without_rules(voters(5)), async |world| {
         world.power_off(Token(1));
@@ -321,7 +321,7 @@ fn a_false_term_far_ahead_causes_restarts_and_no_recording() {
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn a_second_winner_of_a_term_ends_its_window() {
     a_removed_winner_ends_all_windows(0, true);
 }
@@ -343,19 +343,19 @@ fn a_follower_that_alone_saw_a_removed_winner_restarts(winner: Token, terms_ahea
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn a_follower_that_alone_saw_two_winners_joins_a_window_again() {
     a_follower_that_alone_saw_a_removed_winner_restarts(Token(1), 0);
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn a_follower_that_alone_saw_a_later_term_joins_a_window_again() {
     a_follower_that_alone_saw_a_removed_winner_restarts(Token(4), 1);
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn only_a_reorganisation_that_moves_the_election_costs_a_new_raft_vote() {
     passes(voters(5), async |world| {
         world.until_window_opens().await;
@@ -414,7 +414,7 @@ fn failover_ms(config: Config, others: &'static [Token]) -> u64 {
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn only_an_election_on_chain_by_a_bare_majority_is_slower() {
     for (config, others, extra_ms) in [
         (voters(3), &[][..], 0),
@@ -436,7 +436,7 @@ fn only_an_election_on_chain_by_a_bare_majority_is_slower() {
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn a_fourth_voter_ends_the_wait_and_a_hand_over_needs_none() {
     passes(on_chain(5), async |world| {
         world.network.isolate(&[Token(1)]);
@@ -456,7 +456,7 @@ fn a_fourth_voter_ends_the_wait_and_a_hand_over_needs_none() {
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn a_restarted_voter_ends_the_wait_from_level_6_on() {
     for (nodes, level) in [
         (3, FeatureLevel::V6),
@@ -488,7 +488,7 @@ fn a_restarted_voter_ends_the_wait_from_level_6_on() {
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn six_voters_heal_a_crash_unaided_while_two_are_dead() {
     for (crashed, after_ms) in [(6..=6, 2_000), (3..=3, 0), (3..=6, 0)] {
         passes(voters(6), async move |world| {

@@ -88,7 +88,7 @@ fn a_leader_that_cannot_read_an_entry_for_a_restarted_follower_hands_over_and_th
 
 /// A new leader searches its log for the end of each follower's, and the search meets the damage.
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn a_damaged_new_leader_commits_with_one_follower_of_either_release() {
     let cases = [(Segment(1), Cut(u64::MAX)), (NewestSegment, Cut(40))];
     for (is_older, (file, damage)) in [false, true]
@@ -127,7 +127,7 @@ mod slow {
     use super::*;
 
     #[test]
-    #[ignore = ".ci/run"]
+    #[ignore = ".ci/search"]
     fn a_damaged_leader_that_is_an_entry_ahead_needs_no_owner() {
         passes(Config::shipped(), async |world| {
             let [leader, away, other] = damage_what_a_follower_needs(world).await;
@@ -150,7 +150,7 @@ mod slow {
 
 /// The damage spares the acknowledged writes that only this disk has.
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn a_repaired_log_votes_only_in_an_owners_recovery_which_uses_what_is_readable() {
     passes(Config::deployed(), async |world| {
         let [leader, emptied, lagging] = world.by_role().try_into().unwrap();
@@ -168,7 +168,7 @@ fn a_repaired_log_votes_only_in_an_owners_recovery_which_uses_what_is_readable()
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn a_follower_repairs_each_kind_of_damage_that_its_start_or_its_scrub_finds() {
     let cases = [
         (NewestSegment, Delete),
@@ -222,7 +222,7 @@ fn a_follower_repairs_each_kind_of_damage_that_its_start_or_its_scrub_finds() {
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn a_leader_with_a_damaged_snapshot_fetches_it_to_refill_an_empty_node() {
     passes(compacting(Config::shipped()), async |world| {
         let [leader, emptied, _] = world.by_role().try_into().unwrap();
@@ -245,7 +245,7 @@ fn a_leader_with_a_damaged_snapshot_fetches_it_to_refill_an_empty_node() {
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn the_scrub_runs_unasked_and_fetches_bad_leaves_without_a_restart() {
     passes(compacting(Config::deployed()), async |world| {
         let node = world.by_role()[1];
@@ -264,7 +264,7 @@ fn the_scrub_runs_unasked_and_fetches_bad_leaves_without_a_restart() {
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn a_damaged_node_keeps_voting_until_the_others_have_a_quorum_and_it_can_register() {
     // A hand-over that waits long for its block makes the node save its state, and then purge the damage.
     let config = Config {
@@ -300,7 +300,7 @@ fn a_damaged_node_keeps_voting_until_the_others_have_a_quorum_and_it_can_registe
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn a_single_voter_saves_its_state_from_memory() {
     let config = Config {
         nodes: 1,
@@ -326,7 +326,7 @@ fn a_single_voter_saves_its_state_from_memory() {
 
 /// Only the restarted follower has the last commit, and the entries after it are unreadable.
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn a_leader_whose_damaged_entries_block_every_commit_makes_way_for_a_recovery() {
     passes(Config::shipped(), async |world| {
         run_older_release(world);
@@ -349,7 +349,7 @@ fn a_leader_whose_damaged_entries_block_every_commit_makes_way_for_a_recovery() 
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn two_damaged_voters_that_get_gas_together_restart_one_after_the_other() {
     passes(Config::shipped(), async |world| {
         run_older_release(world);
@@ -375,7 +375,7 @@ fn two_damaged_voters_that_get_gas_together_restart_one_after_the_other() {
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn a_repair_before_the_first_election_leaves_no_mark() {
     let config = Config {
         starts_damaged: Some(Token(2)),
@@ -389,7 +389,7 @@ fn a_repair_before_the_first_election_leaves_no_mark() {
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn the_scrub_deletes_damaged_files_after_a_second_repair_except_those_from_before_a_recovery() {
     for recovers in [false, true] {
         passes(Config::deployed(), async move |world| {
@@ -423,7 +423,7 @@ fn the_scrub_deletes_damaged_files_after_a_second_repair_except_those_from_befor
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn a_cold_start_of_four_or_five_does_without_the_damaged_disk() {
     // Without its manifest, the damaged log is still the longest.
     for (nodes, file, damage) in [
@@ -460,7 +460,7 @@ fn a_cold_start_of_four_or_five_does_without_the_damaged_disk() {
 
 /// The anchor lies before the snapshot, and only the node with the bad leaves has the longest log.
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn bad_leaves_on_the_longest_log_do_not_block_a_cold_start() {
     let config = Config {
         anchor_interval_ms: Some(3_600_000),

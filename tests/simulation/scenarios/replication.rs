@@ -23,7 +23,7 @@ fn an_idle_leader_sends_one_raft_heartbeat_with_each_of_its_own() {
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn three_of_five_commit_after_the_leader_and_a_follower_fail() {
     passes(
         Config {
@@ -43,7 +43,7 @@ fn three_of_five_commit_after_the_leader_and_a_follower_fail() {
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn a_replica_that_was_cut_off_catches_up_from_a_snapshot() {
     passes(
         Config {
@@ -80,7 +80,7 @@ fn writes_survive_a_power_loss_right_after_their_acknowledgement() {
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn a_leader_is_elected_after_blackouts_that_leave_the_voters_with_different_term_marks() {
     for (seed, ms) in [(0, 20), (2, 60)] {
         let outcome = simulate(seed, Config::local, async move |world| {
@@ -147,7 +147,7 @@ fn a_voter_that_lacks_the_term_mark_replaces_one_with_a_stale_disk() {
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn writes_continue_while_the_chain_is_halted() {
     passes(Config::deployed(), async |world| {
         world.chain.is_halted.set(true);
@@ -160,7 +160,7 @@ fn writes_continue_while_the_chain_is_halted() {
 
 /// The three nodes that are up to date are a quorum, but the slow one cannot save its vote in time.
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn a_recovering_node_votes_in_place_of_a_node_with_a_slow_disk() {
     let cases = [(1, 4_000), (2, 2_500), (3, 4_000), (3, 1_500)];
     for ((slow, latency_ms), fast_elections) in

@@ -22,7 +22,7 @@ async fn next_event(watch: &mut Responses) -> Result<()> {
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn watches_end_in_a_minority_that_still_hears_its_leader() {
     passes(
         Config {
@@ -49,7 +49,7 @@ fn watches_end_in_a_minority_that_still_hears_its_leader() {
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn a_watch_continues_on_a_follower_that_reaches_only_the_leader() {
     passes(
         Config {
@@ -92,7 +92,7 @@ fn watches_that_open_before_or_during_an_election_outlast_it() {
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn a_starting_node_never_says_that_there_is_no_leader() {
     passes(Config::deployed(), async |world| {
         let follower = world.by_role()[1];

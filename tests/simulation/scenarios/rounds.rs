@@ -52,7 +52,7 @@ fn five_voters_survive_two_leaders_without_the_chain() {
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn one_dead_node_and_a_later_crash_of_a_follower_need_no_owner() {
     for dead in [2, 3] {
         passes(Config::shipped(), async move |world| {
@@ -92,7 +92,7 @@ fn restart_at_once(world: &World, token: Token) {
 
 /// The next round has a majority, but two of its voters need a Raft snapshot that only two others can confirm.
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn a_round_that_cannot_commit_without_a_restarted_voter_gives_way_to_the_chain() {
     for blind in [None, Some(Token(2))] {
         passes(five_voters_with_short_logs(), async move |world| {
@@ -115,7 +115,7 @@ fn a_round_that_cannot_commit_without_a_restarted_voter_gives_way_to_the_chain()
 
 /// They catch up over a slow link, once from the log and once from a Raft snapshot that they have begun to receive.
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn a_restricted_leader_waits_for_followers_that_are_catching_up() {
     for needs_snapshot in [false, true] {
         let config = Config {
@@ -149,7 +149,7 @@ fn a_restricted_leader_waits_for_followers_that_are_catching_up() {
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn both_followers_can_restart_together() {
     passes(Config::shipped(), async |world| {
         world.until_window_opens().await;
@@ -233,7 +233,7 @@ async fn record_node_3(world: &World) {
 /// Node 3 lacks a round's write, and is recorded while node 1 is up to date. It misses a reorganisation, in which node 1
 /// restarts from an old disk and signs a replayed request, and after which the recording is mined again.
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn a_recorded_winner_does_not_take_a_restarted_voter_for_an_up_to_date_one() {
     let config = Config {
         confirmations: 12,
@@ -301,7 +301,7 @@ fn a_removed_member_is_not_elected() {
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn a_leader_that_pauses_while_blocks_have_stopped_causes_no_lasting_outage() {
     for (config, limit_ms) in [(Config::shipped(), 500), (Config::deployed(), 35_000)] {
         passes(config, async move |world| {
@@ -316,7 +316,7 @@ fn a_leader_that_pauses_while_blocks_have_stopped_causes_no_lasting_outage() {
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn packet_loss_and_distance_cause_no_election() {
     passes(
         Config {
@@ -340,7 +340,7 @@ mod slow {
     use super::*;
 
     #[test]
-    #[ignore = ".ci/run"]
+    #[ignore = ".ci/search"]
     fn a_failover_needs_no_chain_and_is_recorded_when_it_returns() {
         let outages: [fn(&World, bool); 3] = [
             |world, is_on| world.chain.is_unreachable.set(is_on),
@@ -376,7 +376,7 @@ mod slow {
     }
 
     #[test]
-    #[ignore = ".ci/run"]
+    #[ignore = ".ci/search"]
     fn a_replaced_leader_commits_nothing_with_a_stale_disk() {
         passes(Config::shipped(), async |world| {
             world.until_window_opens().await;

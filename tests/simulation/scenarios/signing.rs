@@ -66,7 +66,7 @@ fn a_restart_beside_a_dead_voter_of_four_counts_a_cold_start_and_anchors_it() {
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn a_restart_counts_no_cold_start_while_a_majority_signs() {
     for nodes in [4, 6] {
         passes(strict(nodes), async move |world| {
@@ -92,7 +92,7 @@ fn a_restart_counts_no_cold_start_while_a_majority_signs() {
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn a_replacement_in_either_order_counts_no_cold_start() {
     passes(strict(4), async |world| {
         let stays = world.leader();
@@ -109,7 +109,7 @@ fn a_replacement_in_either_order_counts_no_cold_start() {
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn voters_whose_log_lacks_the_anchor_confirm_no_new_list() {
     passes(strict(4), async |world| {
         let [leader, restarted, ..] = world.by_role()[..] else {

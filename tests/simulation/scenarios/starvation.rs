@@ -42,7 +42,7 @@ fn forward_writes(world: &World, len: usize) -> Rc<Cell<u64>> {
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn a_leader_that_starves_two_followers_is_replaced() {
     passes(
         Config {
@@ -83,7 +83,7 @@ async fn keeps_its_leader(world: &World, len: usize) -> u64 {
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn packet_loss_and_a_full_quota_cause_no_election() {
     passes(
         Config {
@@ -110,7 +110,7 @@ async fn flood() {
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn an_overloaded_leader_causes_no_election() {
     passes(Config::deployed(), async |world| {
         for node in world.tokens() {

@@ -42,7 +42,7 @@ fn faults_keep_the_invariants() {
 }
 
 #[test]
-#[ignore = ".ci/full volume-simulated"]
+#[ignore = ".ci/search"]
 fn many_seeds_keep_the_invariants() {
     let first = first_long_seed(SHORT_SEEDS.end);
     search(first..first + LONG_SEEDS, None);

@@ -112,7 +112,7 @@ fn seeds_that_have_failed_destroy_no_data() {
 }
 
 #[test]
-#[ignore = ".ci/full volume-simulated"]
+#[ignore = ".ci/search"]
 fn many_seeds_destroy_no_data() {
     let first = first_long_seed(SHORT_SEEDS.end);
     let seeds = first..first + LONG_SEEDS;
@@ -143,7 +143,7 @@ fn many_seeds_destroy_no_data() {
 
 /// A paused copy then finds its own last write after its successor's have been rolled back.
 #[test]
-#[ignore = ".ci/full volume-simulated"]
+#[ignore = ".ci/search"]
 #[should_panic = "an acknowledged write is lost"]
 fn takeovers_without_anchors_lose_writes() {
     search(0..600, |world, _| world.platform.get().anchors_work = false);

@@ -105,7 +105,7 @@ fn no_flipped_bit_of_a_sample_passes() {
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn no_flipped_bit_of_a_simulated_quote_passes() {
     sweep_own("own, version 4", QuoteForm::V4, |bytes| {
         dense(bytes).collect()
@@ -113,7 +113,7 @@ fn no_flipped_bit_of_a_simulated_quote_passes() {
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn no_flipped_bit_of_a_version_5_quote_passes() {
     // header, body and what is between them and the QE report; behind it the forms are alike
     sweep_own("own, version 5", QuoteForm::V5Td15Ex, |_| {
@@ -122,7 +122,7 @@ fn no_flipped_bit_of_a_version_5_quote_passes() {
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn no_flipped_bit_of_a_real_quote_passes() {
     sweep_real("no_flipped_bit_of_a_real_quote_passes", |bytes| {
         dense(bytes).collect()

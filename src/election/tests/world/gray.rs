@@ -466,7 +466,7 @@ fn a_few_gray_failures_are_survived() {
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn many_gray_failures_are_survived() {
     survive(shifted(10..SEEDS));
 }

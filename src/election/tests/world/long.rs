@@ -33,7 +33,7 @@ fn two_minutes_at_20_percent_loss_depose_no_living_leader() {
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn an_hour_at_20_percent_loss_deposes_no_living_leader() {
     leader_survives_loss(3_600);
 }
@@ -57,7 +57,7 @@ fn idle_minutes_have_no_election_no_ballot_and_no_transaction() {
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn an_idle_hour_has_no_election_no_ballot_and_no_transaction() {
     stays_idle(HOUR_MS);
 }
@@ -106,7 +106,7 @@ fn ten_nodes_elect_a_leader_and_each_sends_no_more_than_in_a_cluster_of_three() 
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn fifty_nodes_elect_a_leader_and_each_sends_no_more_than_in_a_cluster_of_three() {
     count_frames(&[3, 10, 50]);
 }

@@ -313,7 +313,7 @@ fn a_few_seeds_keep_every_invariant() {
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn many_seeds_keep_every_invariant() {
     survive(shifted(8..200));
 }
@@ -330,7 +330,7 @@ const BUG_WITHIN_SEEDS: u64 = 200;
 /// With any one rule disabled, these runs soon fail. Ranking by id alone takes the longest, at 166 seeds. `swarm.rs`
 /// finds the bugs that need a rarer order of events, and `known_bugs.rs` has their transcripts.
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn random_histories_find_a_missing_rule_within_a_few_seeds() {
     let goes_wrong = |seed: &u64, bugs: Bugs| Run::with(*seed, bugs).play().is_bad();
     let finds = |what: &str, bugs: Bugs| {
@@ -361,7 +361,7 @@ pub fn report_bug(what: &str, seed: Option<u64>) {
 /// A search of any size: `SYNOD_SEEDS` sets the number of seeds, and `SYNOD_SEEDS_FROM` shifts them.
 #[test]
 #[expect(clippy::disallowed_methods, reason = "the caller chooses the seeds")]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn further_seeds_keep_every_promise() {
     let number = |name: &str, or: u64| {
         std::env::var(name).map_or(or, |n| n.parse().expect("a number of seeds"))

@@ -270,7 +270,7 @@ fn a_small_swarm_keeps_every_invariant() {
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn the_whole_swarm_keeps_every_invariant() {
     survive(shifted(0..SEEDS));
 }

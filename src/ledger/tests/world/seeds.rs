@@ -368,7 +368,7 @@ fn batches_are_decided_once_after_healing_and_across_a_level_raise() {
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn many_seeds_decide_batches_once() {
     survive_in_batches(shifted(200..230));
 }
@@ -379,7 +379,7 @@ fn no_request_is_decided_twice_while_trades_are_archived() {
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn many_seeds_decide_no_archived_request_twice() {
     survive_archiving(shifted(100..124));
 }
@@ -390,7 +390,7 @@ fn a_few_seeds_decide_everything_after_healing() {
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn many_seeds_decide_everything_after_healing() {
     survive(shifted(0..60));
 }
@@ -443,7 +443,7 @@ fn the_same_seed_gives_the_same_run() {
 /// A search of any size: `SYNOD_SEEDS` sets the number of seeds, and `SYNOD_SEEDS_FROM` shifts them.
 #[test]
 #[expect(clippy::disallowed_methods, reason = "the caller chooses the seeds")]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn further_seeds_decide_everything_after_healing() {
     let number = |name: &str, or: u64| {
         std::env::var(name).map_or(or, |n| n.parse().expect("a number of seeds"))

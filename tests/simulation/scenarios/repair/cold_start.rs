@@ -39,7 +39,7 @@ fn three_equal_snapshots_with_a_wrong_bit_each_repair_each_other() {
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn a_node_without_the_hash_of_its_snapshot_fetches_it() {
     for (damage, keeps_checksums) in [(Zeros(0, 100), true), (Delete, true), (Delete, false)] {
         passes(compacting(Config::shipped()), async move |world| {
@@ -54,7 +54,7 @@ fn a_node_without_the_hash_of_its_snapshot_fetches_it() {
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn a_node_whose_snapshot_nobody_has_takes_a_newer_one() {
     passes(compacting(Config::shipped()), async |world| {
         world.compact_logs().await;
@@ -70,7 +70,7 @@ fn a_node_whose_snapshot_nobody_has_takes_a_newer_one() {
 
 /// Only the leader has the last writes, and only the lagging node has an intact snapshot.
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn a_snapshot_that_one_peer_alone_has_saves_the_entries_in_a_recorded_recovery() {
     passes(compacting(Config::shipped()), async |world| {
         let [leader, emptied, lagging] = world.by_role().try_into().unwrap();
@@ -97,7 +97,7 @@ fn a_snapshot_that_one_peer_alone_has_saves_the_entries_in_a_recorded_recovery()
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn one_disk_that_has_lost_its_end_or_its_manifest_votes() {
     for (file, damage) in [(NewestSegment, Cut(1_000)), (Manifest, Delete)] {
         passes(Config::shipped(), async move |world| {
@@ -115,7 +115,7 @@ fn one_disk_that_has_lost_its_end_or_its_manifest_votes() {
 
 /// One node had the last writes before the damage, one is rolled back, and one never had them.
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn a_damaged_disk_supports_no_log_without_the_entries_that_it_knew_to_be_committed() {
     passes(Config::shipped(), async |world| {
         let [damaged, stale, lagging] = world.by_role().try_into().unwrap();

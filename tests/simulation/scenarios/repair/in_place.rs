@@ -127,7 +127,7 @@ fn a_leader_of_five_with_two_dead_fetches_the_entry_that_a_follower_needs() {
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn a_start_waits_for_the_only_voter_that_has_its_entry() {
     passes(Config::deployed(), async |world| {
         let [holder, damaged, lagging] = world.by_role().try_into().unwrap();
@@ -146,7 +146,7 @@ fn a_start_waits_for_the_only_voter_that_has_its_entry() {
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn a_lost_disk_supplies_the_entries_that_it_has_set_aside() {
     passes(Config::deployed(), async |world| {
         let [lost, damaged, lagging] = world.by_role().try_into().unwrap();
@@ -163,7 +163,7 @@ fn a_lost_disk_supplies_the_entries_that_it_has_set_aside() {
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn running_nodes_with_the_same_damage_each_save_their_state_from_memory() {
     for is_snapshot in [false, true] {
         let config = if is_snapshot {
@@ -191,7 +191,7 @@ fn running_nodes_with_the_same_damage_each_save_their_state_from_memory() {
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn a_cold_start_fetches_snapshots_and_purges_an_entry_that_only_they_cover() {
     passes(compacting(Config::shipped()), async |world| {
         world.compact_logs().await;
@@ -214,7 +214,7 @@ fn a_cold_start_fetches_snapshots_and_purges_an_entry_that_only_they_cover() {
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn a_leader_among_older_peers_purges_a_covered_gap_that_a_follower_waits_at() {
     passes(compacting(Config::shipped()), async |world| {
         run_older_release(world);
@@ -240,7 +240,7 @@ fn a_leader_among_older_peers_purges_a_covered_gap_that_a_follower_waits_at() {
 
 /// Each entry follows a wiped header on the only disk that has it.
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn two_logs_with_alternating_damage_repair_each_other() {
     passes(Config::deployed(), async |world| {
         let [first, second, lagging] = world.by_role().try_into().unwrap();
@@ -257,7 +257,7 @@ fn two_logs_with_alternating_damage_repair_each_other() {
 
 /// The values end in zeros, which must not pass for a wiped end.
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn only_a_wiped_last_entry_makes_a_lost_disk() {
     for (number, damage, is_lost) in [(18, Wipe, false), (19, Body(0), false), (19, Wipe, true)] {
         passes(Config::deployed(), async move |world| {
@@ -275,7 +275,7 @@ fn only_a_wiped_last_entry_makes_a_lost_disk() {
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn a_deposed_leader_fills_a_gap_before_an_entry_that_the_others_have_replaced() {
     passes(Config::shipped(), async |world| {
         let [deposed, other, _] = world.by_role().try_into().unwrap();

@@ -54,7 +54,7 @@ async fn migrates_after_any_failure(level: FeatureLevel) {
 }
 
 #[tokio::test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 async fn format_4_migrates_after_a_failure_at_any_step() {
     migrates_after_any_failure(FeatureLevel::V1).await;
 }
@@ -63,7 +63,7 @@ mod slow {
     use super::*;
 
     #[tokio::test]
-    #[ignore = ".ci/run"]
+    #[ignore = ".ci/search"]
     async fn format_5_and_its_journal_migrate_after_a_failure_at_any_step() {
         migrates_after_any_failure(FeatureLevel::V2).await;
     }
@@ -88,7 +88,7 @@ async fn a_new_log_starts_in_segments() {
 }
 
 #[tokio::test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 async fn a_passing_io_error_during_the_migration_loses_nothing() {
     let (table, model) = table(FeatureLevel::V2).await;
     for operation in 0.. {

@@ -191,7 +191,7 @@ mod slow {
     use super::*;
 
     #[tokio::test]
-    #[ignore = ".ci/run"]
+    #[ignore = ".ci/search"]
     async fn acknowledged_entries_survive_and_truncated_ones_stay_away_at_any_step() {
         let empty = Drive::default();
         empty.log(ME).unwrap().close().await;

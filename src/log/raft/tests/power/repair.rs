@@ -132,7 +132,7 @@ fn after_each_passing_error(whole: &Drive) -> impl Iterator<Item = Drive> {
 }
 
 #[tokio::test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 async fn a_passing_io_error_costs_neither_the_vote_nor_an_entry() {
     let (whole, all) = written().await;
     assert!(after_each_passing_error(&whole).all(|it| !has(&it, RESTORED_MARKER)));
@@ -143,7 +143,7 @@ async fn a_passing_io_error_costs_neither_the_vote_nor_an_entry() {
 }
 
 #[tokio::test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 async fn a_repair_survives_a_power_failure_at_any_step() {
     let (whole, all) = written().await;
     let damaged = flip(&whole, SECOND, 2_000);

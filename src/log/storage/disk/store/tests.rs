@@ -113,7 +113,7 @@ fn random_batches_leave_the_expected_entries() {
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 fn many_random_batches_leave_the_expected_entries() {
     let first = std::env::var("SYNOD_TEST_SEED").map_or(6, |it| it.parse().expect("a number"));
     (first..first + 194).for_each(run);

@@ -192,7 +192,7 @@ async fn a_missing_segment_is_fetched_and_only_the_newest_makes_a_lost_disk() {
 }
 
 #[tokio::test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 async fn a_wrong_bit_or_a_wiped_sector_anywhere_is_repaired() {
     let (whole, all) = compacted().await;
     let (sources, names) = (sources(&whole), whole.segments());
@@ -216,7 +216,7 @@ async fn a_wrong_bit_or_a_wiped_sector_anywhere_is_repaired() {
 }
 
 #[tokio::test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 async fn a_block_that_the_file_system_cannot_read_is_fetched() {
     let (drive, all) = compacted().await;
     let sources = sources(&drive);
@@ -230,7 +230,7 @@ async fn a_block_that_the_file_system_cannot_read_is_fetched() {
 
 /// The peers lack the entry after the damaged one, so harm to it would be a loss.
 #[tokio::test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 async fn a_repair_in_place_survives_a_power_failure_at_any_step() {
     let (whole, all) = compacted().await;
     let sources = sources(&whole);
@@ -263,7 +263,7 @@ async fn a_repair_in_place_survives_a_power_failure_at_any_step() {
 }
 
 #[tokio::test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/search"]
 async fn a_running_log_replaces_its_files_and_appends_whenever_the_power_fails() {
     let (whole, mut all) = written().await;
     all.push(normal(id(2, 8), 0, large(10)));
