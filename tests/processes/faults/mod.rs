@@ -1,7 +1,6 @@
 //! Crashes, full and stale disks, and gray failures.
 
 mod crashes;
-mod failover;
 mod full_disk;
 mod links;
 pub mod load;

@@ -21,7 +21,7 @@ const FAR: NetworkFaults = NetworkFaults {
 };
 
 /// As options of a node.
-pub(super) fn as_deployed() -> Result<Vec<String>> {
+fn as_deployed() -> Result<Vec<String>> {
     let compose = include_str!("../../../app-compose.yaml");
     let mut options = vec!["--no-preempt".to_owned(), "--fast-elections".to_owned()];
     for name in [

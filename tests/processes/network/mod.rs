@@ -4,5 +4,4 @@ mod advertised;
 mod discovery;
 mod flood;
 mod latency;
-mod packet_loss;
 pub mod partitions;
