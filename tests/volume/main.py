@@ -32,7 +32,7 @@ QUOTAS = {"SYNOD_KV_APP_QUOTA": "512", "SYNOD_KV_ALL_APPS_QUOTA": "2048"}
 
 parser = argparse.ArgumentParser(description=__doc__)
 parser.add_argument("--full", action="store_true", help="all tests, with more faults and operations")
-parser.add_argument("--faults", type=int, default=200, help="how many the long tests with a bucket must survive")
+parser.add_argument("--faults", type=int, default=200, help="the size of the random tests with --full")
 parser.add_argument("--seed", type=int, help="default: a new one with --full, and otherwise 1")
 parser.add_argument("--only", default="", help="run the tests whose GROUP/NAME matches this regular expression")
 arguments = parser.parse_args()
@@ -44,16 +44,17 @@ tools.say(f"seed {arguments.seed}")
 
 
 def random_operations(_: clusters.Cluster, machines: guarded.Machines) -> None:
-    operations.compare(machines, arguments.seed, 5_000 if arguments.full else 100)
+    operations.compare(machines, arguments.seed, 25 * arguments.faults if arguments.full else 100)
 
 
 def random_faults(cluster: clusters.Cluster, machines: guarded.Machines) -> None:
-    kinds = program_faults.shuffled(arguments.seed, decks=7) if arguments.full else program_faults.QUICK
+    kinds = program_faults.shuffled(arguments.seed, arguments.faults // 2) if arguments.full else program_faults.QUICK
     program_faults.run(cluster, machines, arguments.seed, program_faults.SMALL, kinds, "5s" if arguments.full else "2s")
 
 
-def databases_survive_200_faults(cluster: clusters.Cluster, machines: guarded.Machines) -> None:
-    kinds = program_faults.shuffled(arguments.seed, decks=3)
+def databases_survive_faults(cluster: clusters.Cluster, machines: guarded.Machines) -> None:
+    # Most faults hit all six databases.
+    kinds = program_faults.shuffled(arguments.seed, arguments.faults // 5)
     program_faults.run(cluster, machines, arguments.seed, program_faults.DATABASES, kinds, "5s")
 
 
@@ -116,6 +117,6 @@ if arguments.full:
     bucket = [*guide.TESTS, *damage.TESTS, *stalls.TESTS, *owner.TESTS, *recoveries.TESTS, *gate.TESTS, *backlogs.TESTS]
     bucket += housekeeping.TESTS
     count += run_each("bucket", [*bucket, held_output_survives_faults, pgbench_survives_faults])
-    count += run_together("databases", [databases_survive_200_faults])
+    count += run_together("databases", [databases_survive_faults])
 if not count:
     parser.error("no test has that name")

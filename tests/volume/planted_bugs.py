@@ -277,7 +277,7 @@ def failure(command: list[str], bug: int | None) -> str | None:
 def check(program: str, number: int) -> bool:
     """Returns whether the bug is caught. The long search runs only if the short one misses it."""
     bug = BUGS[number]
-    found = failure([program, bug.test], number)
+    found = failure([program, "--include-ignored", bug.test], number)
     if found is None and bug.test == SHORT_SEARCH:
         found = failure([program, "--ignored", "many_seeds"], number)
     print(f"caught  {bug.what} ({found})" if found else f"MISSED  {bug.what}", flush=True)

@@ -102,10 +102,10 @@ def restart(cluster: Cluster, kind: str, chance: random.Random, applications: li
     cluster.await_voters()
 
 
-def shuffled(seed: int, decks: int) -> list[str]:
-    """Ends with a move, which checks the writes around the last restart."""
-    kinds = DECK * decks
-    return [*random.Random(seed).sample(kinds, len(kinds)), "move"]
+def shuffled(seed: int, count: int) -> list[str]:
+    """Draws this many faults. A move follows them, which checks the writes around the last restart."""
+    kinds = DECK * (count // len(DECK) + 1)
+    return [*random.Random(seed).sample(kinds, count), "move"]
 
 
 def run(cluster: Cluster, machines: Machines, seed: int, names: list[str], kinds: list[str], lease: str) -> None:
