@@ -18,5 +18,8 @@ jobs:
       options: --privileged --init
     steps:
       - uses: actions/checkout@v4
+        with:
+          # .ci/run reads the last day's commits.
+          fetch-depth: 0
       - uses: ./.github/actions/setup
       - run: .ci/run

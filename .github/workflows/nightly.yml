@@ -3,18 +3,14 @@ on:
   schedule:
     - cron: "17 2 * * *"
   workflow_dispatch:
-    inputs:
-      seed:
-        description: The SYNOD_TEST_SEED of a run to repeat. Leave it empty for a new one.
 permissions:
   contents: read
 jobs:
-  full:
+  check:
     strategy:
       fail-fast: false
       matrix:
-        # Named stages run even if the cache records a pass. The searches take a new seed, which the last table shows.
-        stages: [checks packaging, searches]
+        script: [search 240, release]
     runs-on: ubuntu-latest
     timeout-minutes: 350
     container:
@@ -23,27 +19,18 @@ jobs:
     steps:
       - uses: actions/checkout@v4
         with:
-          # The upgrade stage builds each release from its commit.
+          # .ci/release builds the previous release from its commit.
           fetch-depth: 0
       - uses: ./.github/actions/setup
       - uses: mamba-org/setup-micromamba@v2
-      - run: .ci/full ${{ matrix.stages }}
+      - run: .ci/${{ matrix.script }}
         env:
-          SYNOD_TEST_SEED: ${{ inputs.seed }}
+          SYNOD_NEEDS_ADVISORIES: 1
       - if: always()
         uses: actions/upload-artifact@v4
         with:
-          name: logs of ${{ matrix.stages }}
+          name: logs of ${{ matrix.script }}
           path: |
-            target/full
+            target/ci/search
+            target/ci/release
             target/fuzz/findings
-  advisories:
-    runs-on: ubuntu-latest
-    timeout-minutes: 15
-    container: rust:1.100-bookworm
-    steps:
-      - uses: actions/checkout@v4
-      - uses: ./.github/actions/setup
-      - run: .ci/full advisories
-        env:
-          SYNOD_NEEDS_ADVISORIES: 1

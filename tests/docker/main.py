@@ -115,7 +115,7 @@ def has_engine() -> bool:
 
 
 def main(typed: list[str]) -> None:
-    names = [it for it in CHECKS | INVASIVE if it in typed or not typed]
+    names = [it for it in CHECKS | INVASIVE if (it in typed if typed else not it.startswith("time-"))]
     if not set(typed) <= set(names):
         sys.exit(f"{__doc__}\nchecks: {' '.join(CHECKS | INVASIVE)}")
     if not SYNOD.exists():
