@@ -171,7 +171,7 @@ def placement(site: Site) -> None:
 def merged_files(site: Site) -> None:
     """Docker Compose reads `extends` and `include`, and writes no private value into the measured file."""
     compose, docker = ROOT / "target/compose/bin/docker-compose", site.programs / "docker"
-    assert compose.exists(), f"{compose} is missing. `.ci/full providers-dstack` installs it."
+    assert compose.exists(), f"{compose} is missing. `.ci/release providers-dstack` installs it."
     Path("parts").mkdir()
     base = NOTES.partition("x-synod")[0].replace('"data:/data"', '"${DATA:-./data}:/data"').partition("\nvolumes:")[0]
     for name, text in {

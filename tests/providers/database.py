@@ -51,7 +51,7 @@ def sql(statement: str) -> str:
 
 
 def failovers(site: Site) -> None:
-    assert PSQL_17.exists(), f"{PSQL_17} does not exist. `.ci/full providers` installs it"
+    assert PSQL_17.exists(), f"{PSQL_17} does not exist. `.ci/release providers-dstack` installs it"
     os.environ["PATH"] += f":{ROOT}/target/seaweedfs/bin"
     text = (ROOT / "examples/postgres/compose.yaml").read_text()
     pinned = text.replace("postgres:17", f"postgres:17@sha256:{'c' * 64}")

@@ -49,7 +49,7 @@ pub fn synod() -> PathBuf {
     })
 }
 
-/// The binary that nodes run. `.ci/full` names the shipped one in `SYNOD_BINARY`.
+/// The binary that nodes run. `.ci/release` names the shipped one in `SYNOD_BINARY`.
 pub fn build() -> String {
     std::env::var("SYNOD_BINARY").unwrap_or_else(|_| synod().display().to_string())
 }

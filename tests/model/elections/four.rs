@@ -8,7 +8,7 @@ use stateright::Model;
 
 /// The step limit of one search, including steps to known states. Each search finishes within it.
 const STEPS: usize = 4_000_000;
-/// The step limit of all searches in the last test. `.ci/full model-deep` allows 60 times as many.
+/// The step limit of all searches in the last test. `.ci/release models` allows 60 times as many.
 const FURTHER_STEPS: usize = 1_000_000;
 
 const ALL: [&str; 4] = [ONE_LEADER, NOTHING_LOST, ELECTED_WINS, RECOVERS];
@@ -121,7 +121,7 @@ fn with_a_rule_disabled_four_nodes_elect_a_leader_that_raft_refuses() {
     }
 }
 
-/// Two faults together, and a second election. `.ci/full model-deep` sets the limit.
+/// Two faults together, and a second election. `.ci/release models` sets the limit.
 #[test]
 #[ignore = ".ci/release models"]
 fn further_searches_find_nothing_either() {

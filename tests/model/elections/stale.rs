@@ -432,7 +432,7 @@ fn without_the_ballots_of_unseated_voters_three_of_four_elect_nobody() {
     fails(coarse(synod), Broken::UnseatedNotAsked, RECOVERS);
 }
 
-/// All but the first take minutes, so only `.ci/full model-deep` runs them.
+/// All but the first take minutes, so only `.ci/release models` runs them.
 #[test]
 #[ignore = ".ci/release models"]
 fn deep_searches() {

@@ -249,7 +249,7 @@ impl Run {
     }
 }
 
-/// Shifts a long search's seeds by `SYNOD_TEST_SEED`, which is new in each run of `.ci/full`.
+/// Shifts a long search's seeds by `SYNOD_TEST_SEED`, which is new in each run by `.ci/search`.
 #[expect(clippy::disallowed_methods, reason = "the caller chooses the seeds")]
 fn shifted(seeds: std::ops::Range<u64>) -> std::ops::Range<u64> {
     let shift = std::env::var("SYNOD_TEST_SEED").map_or(0, |it| it.parse().expect("a number"));
