@@ -247,14 +247,10 @@ fn random_faults_only_delay_the_bootstrap() {
     }
 }
 
-mod slow {
-    use super::*;
-
-    #[test]
-    #[ignore = ".ci/search"]
-    fn a_seed_replays_exactly() {
-        let outcome = run(2, FAULTS_MS / 2, &[]);
-        assert!(outcome.revision > 50, "{outcome:?}");
-        assert_eq!(outcome, run(2, FAULTS_MS / 2, &[]));
-    }
+#[test]
+#[ignore = ".ci/search"]
+fn a_seed_replays_exactly() {
+    let outcome = run(2, FAULTS_MS / 2, &[]);
+    assert!(outcome.revision > 50, "{outcome:?}");
+    assert_eq!(outcome, run(2, FAULTS_MS / 2, &[]));
 }

@@ -118,27 +118,23 @@ fn requested_anchors_are_sent_at_once_within_their_limits() {
     });
 }
 
-mod slow {
-    use super::*;
-
-    #[test]
-    #[ignore = ".ci/search"]
-    fn a_clean_shutdown_of_all_nodes_anchors_the_last_write() {
-        for config in [Config::deployed(), Config::shipped()] {
-            passes(hourly(config), async |world| {
-                until_anchored(world).await;
-                world.until_ready().await;
-                let size = world.replica(world.leader()).unwrap().store.root().0;
-                assert!(world.chain.anchor.get().unwrap().size < size);
-                let began = now_ms();
-                let disks = world.shut_down_all().await;
-                assert!(now_ms() - began < 10_000);
-                assert!(world.chain.anchor.get().unwrap().size >= size);
-                for (token, disk) in disks {
-                    world.start(token, disk);
-                }
-                world.verify().await;
-            });
-        }
+#[test]
+#[ignore = ".ci/search"]
+fn a_clean_shutdown_of_all_nodes_anchors_the_last_write() {
+    for config in [Config::deployed(), Config::shipped()] {
+        passes(hourly(config), async |world| {
+            until_anchored(world).await;
+            world.until_ready().await;
+            let size = world.replica(world.leader()).unwrap().store.root().0;
+            assert!(world.chain.anchor.get().unwrap().size < size);
+            let began = now_ms();
+            let disks = world.shut_down_all().await;
+            assert!(now_ms() - began < 10_000);
+            assert!(world.chain.anchor.get().unwrap().size >= size);
+            for (token, disk) in disks {
+                world.start(token, disk);
+            }
+            world.verify().await;
+        });
     }
 }

@@ -441,61 +441,57 @@ fn signing_resumes_after_a_snapshot_or_a_restart_and_overlapping_restarts_count_
     });
 }
 
-mod slow {
-    use super::*;
+#[test]
+#[ignore = ".ci/search"]
+fn a_conviction_outlasts_restarts_and_lost_disks_until_an_owner_adopts_a_new_wallet() {
+    passes(preempting(), async |world| {
+        let ((liar, proof), honest) = (lie_once(world).await, [1, 2, 3].map(Token));
+        let (earlier, token) = (world.copy_disk(honest[0]), liar.token);
+        liar.audit(honest[0], Audit::Accuse(Box::new(proof))).await;
+        until_convicted(world, token, &honest).await;
+        world.write_through(honest[0]).await;
 
-    #[test]
-    #[ignore = ".ci/search"]
-    fn a_conviction_outlasts_restarts_and_lost_disks_until_an_owner_adopts_a_new_wallet() {
-        passes(preempting(), async |world| {
-            let ((liar, proof), honest) = (lie_once(world).await, [1, 2, 3].map(Token));
-            let (earlier, token) = (world.copy_disk(honest[0]), liar.token);
-            liar.audit(honest[0], Audit::Accuse(Box::new(proof))).await;
-            until_convicted(world, token, &honest).await;
-            world.write_through(honest[0]).await;
+        // The liar drops its own copy of the proof. Then every node that has seen its session restarts.
+        world.power_off(token);
+        world.start(token, Arc::default());
+        assert_barred(world, token).await;
+        power_cycle(world, &world.tokens(), 100).await;
+        assert_barred(world, token).await;
 
-            // The liar drops its own copy of the proof. Then every node that has seen its session restarts.
-            world.power_off(token);
-            world.start(token, Arc::default());
-            assert_barred(world, token).await;
-            power_cycle(world, &world.tokens(), 100).await;
-            assert_barred(world, token).await;
+        // A node whose disk predates the proof has to read the liar's old session from a past block.
+        world.power_off(honest[0]);
+        world.start(honest[0], earlier);
+        assert_barred(world, token).await;
 
-            // A node whose disk predates the proof has to read the liar's old session from a past block.
-            world.power_off(honest[0]);
-            world.start(honest[0], earlier);
-            assert_barred(world, token).await;
+        // A node can leave and register again without its owner, even before Raft has removed it.
+        let disk = world.power_off(token);
+        world.chain.mine().await.deactivate(now_ms(), token);
+        world.start(token, disk);
+        world.until_members_vote().await;
+        assert_barred(world, token).await;
 
-            // A node can leave and register again without its owner, even before Raft has removed it.
-            let disk = world.power_off(token);
-            world.chain.mine().await.deactivate(now_ms(), token);
-            world.start(token, disk);
-            world.until_members_vote().await;
-            assert_barred(world, token).await;
+        world.power_off(token);
+        world
+            .chain
+            .mine()
+            .await
+            .adopted
+            .insert(token, Address([1; 20]));
+        world.start(token, Arc::default());
+        let leads = async || world.replica(token).is_some_and(|it| it.leads());
+        world.until("the new node takes over", leads).await;
+        assert!(
+            honest
+                .iter()
+                .all(|it| log(world, *it).distrusted().is_empty())
+        );
+    });
+}
 
-            world.power_off(token);
-            world
-                .chain
-                .mine()
-                .await
-                .adopted
-                .insert(token, Address([1; 20]));
-            world.start(token, Arc::default());
-            let leads = async || world.replica(token).is_some_and(|it| it.leads());
-            world.until("the new node takes over", leads).await;
-            assert!(
-                honest
-                    .iter()
-                    .all(|it| log(world, *it).distrusted().is_empty())
-            );
-        });
-    }
-
-    #[test]
-    #[ignore = ".ci/search"]
-    fn a_random_liar_among_four_deceives_no_client() {
-        assert_eq!(deceiving_seed(1..3, None), None);
-    }
+#[test]
+#[ignore = ".ci/search"]
+fn a_random_liar_among_four_deceives_no_client() {
+    assert_eq!(deceiving_seed(1..3, None), None);
 }
 
 #[test]

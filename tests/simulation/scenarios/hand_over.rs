@@ -136,25 +136,21 @@ fn the_highest_id_wins_right_after_a_forced_election() {
     });
 }
 
-mod slow {
-    use super::*;
-
-    #[test]
-    #[ignore = ".ci/search"]
-    fn a_rolling_restart_fails_no_request() {
-        passes(Config::shipped(), async |world| {
-            for (node, other) in [(3, 1), (2, 3), (1, 2)].map(|(a, b)| (Token(a), Token(b))) {
-                serving(other, async {
-                    world.start(node, world.shut_down(node).await);
-                    world
-                        .until("the node has caught up", async || world.has_caught_up(node))
-                        .await;
-                })
-                .await;
-            }
-            world.verify().await;
-        });
-    }
+#[test]
+#[ignore = ".ci/search"]
+fn a_rolling_restart_fails_no_request() {
+    passes(Config::shipped(), async |world| {
+        for (node, other) in [(3, 1), (2, 3), (1, 2)].map(|(a, b)| (Token(a), Token(b))) {
+            serving(other, async {
+                world.start(node, world.shut_down(node).await);
+                world
+                    .until("the node has caught up", async || world.has_caught_up(node))
+                    .await;
+            })
+            .await;
+        }
+        world.verify().await;
+    });
 }
 
 /// The old leader is still waiting to tell the removed node, and must not append that node's removal afterwards.

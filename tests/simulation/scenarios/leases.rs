@@ -237,125 +237,121 @@ fn a_lease_keeps_its_age_over_a_fast_election() {
     });
 }
 
-mod slow {
-    use super::*;
+/// Checks that a lease has neither gained nor lost time after `change`. One voter has missed its last renewal.
+async fn keeps_its_age(world: &World, change: impl Future<Output = ()>) {
+    let client = Client::at(world.leader());
+    let id = client.grant(0, 600).await.unwrap();
+    sleep_ms(10_000).await;
+    world.network.isolate(&world.by_role()[2..3]);
+    let renewed_ms = now_ms();
+    assert!(client.keep_alive(id).await.unwrap());
+    world.network.heal();
+    sleep_ms(10_000).await;
+    change.await;
+    world.until_ready().await;
+    let left = left_s(world, id).await;
+    let least = 599 - (now_ms() - renewed_ms).cast_signed() / 1_000;
+    assert!((least..=590).contains(&left), "{least} {left}");
+}
 
-    /// Checks that a lease has neither gained nor lost time after `change`. One voter has missed its last renewal.
-    async fn keeps_its_age(world: &World, change: impl Future<Output = ()>) {
+#[test]
+#[ignore = ".ci/search"]
+fn a_lease_keeps_its_age_when_the_leader_leaves() {
+    passes(Config::local(), async |world| {
+        let change = async {
+            world.leave(world.leader()).await;
+            world.until_members_vote().await;
+        };
+        keeps_its_age(world, change).await;
+    });
+}
+
+#[test]
+#[ignore = ".ci/search"]
+fn a_lease_keeps_its_age_at_the_first_election_after_a_change_of_voters() {
+    passes(Config::deployed(), async |world| {
+        let change = async {
+            let [leader, removed, successor] = world.by_role().try_into().unwrap();
+            world.remove(&[removed]).await;
+            world.until_members_vote().await;
+            sleep_ms(1_000).await;
+            // A quorum of the two remaining voters needs the old leader's report.
+            world.replica(leader).unwrap().move_leader(successor);
+            let has_moved = async || world.replica(successor).unwrap().leads();
+            world.until("the successor leads", has_moved).await;
+        };
+        keeps_its_age(world, change).await;
+    });
+}
+
+#[test]
+#[ignore = ".ci/search"]
+fn a_leader_without_a_quorum_renews_nothing_and_the_outage_does_not_count() {
+    passes(Config::deployed(), async |world| {
         let client = Client::at(world.leader());
-        let id = client.grant(0, 600).await.unwrap();
+        let (renewed, idle) = (
+            client.grant(0, 20).await.unwrap(),
+            client.grant(0, 20).await.unwrap(),
+        );
         sleep_ms(10_000).await;
-        world.network.isolate(&world.by_role()[2..3]);
-        let renewed_ms = now_ms();
-        assert!(client.keep_alive(id).await.unwrap());
+        world
+            .tokens()
+            .into_iter()
+            .for_each(|it| world.network.isolate(&[it]));
+        client.keep_alive(renewed).await.unwrap_err();
+        sleep_ms(60_000).await;
         world.network.heal();
-        sleep_ms(10_000).await;
-        change.await;
         world.until_ready().await;
-        let left = left_s(world, id).await;
-        let least = 599 - (now_ms() - renewed_ms).cast_signed() / 1_000;
-        assert!((least..=590).contains(&left), "{least} {left}");
-    }
+        assert!((7..=10).contains(&left_s(world, idle).await));
+    });
+}
 
-    #[test]
-    #[ignore = ".ci/search"]
-    fn a_lease_keeps_its_age_when_the_leader_leaves() {
-        passes(Config::local(), async |world| {
-            let change = async {
-                world.leave(world.leader()).await;
-                world.until_members_vote().await;
-            };
-            keeps_its_age(world, change).await;
-        });
-    }
-
-    #[test]
-    #[ignore = ".ci/search"]
-    fn a_lease_keeps_its_age_at_the_first_election_after_a_change_of_voters() {
-        passes(Config::deployed(), async |world| {
-            let change = async {
-                let [leader, removed, successor] = world.by_role().try_into().unwrap();
-                world.remove(&[removed]).await;
-                world.until_members_vote().await;
-                sleep_ms(1_000).await;
-                // A quorum of the two remaining voters needs the old leader's report.
-                world.replica(leader).unwrap().move_leader(successor);
-                let has_moved = async || world.replica(successor).unwrap().leads();
-                world.until("the successor leads", has_moved).await;
-            };
-            keeps_its_age(world, change).await;
-        });
-    }
-
-    #[test]
-    #[ignore = ".ci/search"]
-    fn a_leader_without_a_quorum_renews_nothing_and_the_outage_does_not_count() {
-        passes(Config::deployed(), async |world| {
-            let client = Client::at(world.leader());
-            let (renewed, idle) = (
-                client.grant(0, 20).await.unwrap(),
-                client.grant(0, 20).await.unwrap(),
-            );
-            sleep_ms(10_000).await;
-            world
-                .tokens()
-                .into_iter()
-                .for_each(|it| world.network.isolate(&[it]));
-            client.keep_alive(renewed).await.unwrap_err();
-            sleep_ms(60_000).await;
+#[test]
+#[ignore = ".ci/search"]
+fn a_successor_that_missed_a_renewal_honours_it() {
+    for restarts_witness in [false, true] {
+        passes(Config::deployed(), async move |world| {
+            // The higher token wins the election.
+            let [leader, witness, successor] = world.by_role().try_into().unwrap();
+            let id = Client::anywhere().grant(0, 60).await.unwrap();
+            sleep_ms(30_000).await;
+            world.network.isolate(&[successor]);
+            assert!(Client::at(leader).keep_alive(id).await.unwrap());
             world.network.heal();
-            world.until_ready().await;
-            assert!((7..=10).contains(&left_s(world, idle).await));
-        });
-    }
-
-    #[test]
-    #[ignore = ".ci/search"]
-    fn a_successor_that_missed_a_renewal_honours_it() {
-        for restarts_witness in [false, true] {
-            passes(Config::deployed(), async move |world| {
-                // The higher token wins the election.
-                let [leader, witness, successor] = world.by_role().try_into().unwrap();
-                let id = Client::anywhere().grant(0, 60).await.unwrap();
-                sleep_ms(30_000).await;
-                world.network.isolate(&[successor]);
-                assert!(Client::at(leader).keep_alive(id).await.unwrap());
-                world.network.heal();
-                if restarts_witness {
-                    power_cycle(world, &[witness], 0).await;
-                    world.until_ready().await;
-                }
-                sleep_ms(5_000).await;
-                world.power_off(leader);
+            if restarts_witness {
+                power_cycle(world, &[witness], 0).await;
                 world.until_ready().await;
-                assert_eq!(world.leader(), successor);
-                assert!((48..=55).contains(&left_s(world, id).await));
-            });
-        }
-    }
-
-    #[test]
-    #[ignore = ".ci/search"]
-    fn a_lease_keeps_its_age_although_a_voter_applies_its_grant_late() {
-        passes(Config::local(), async |world| {
-            let (leader, late) = (world.leader(), world.by_role()[1]);
-            world.write_through(late).await;
-            let disk = world.shut_down(late).await;
-            // More entries than one append carries, so the voter needs several round trips to reach the grant.
-            for _ in 0..300 {
-                world.write_through(leader).await;
             }
-            let id = Client::at(leader).grant(0, 3_600).await.unwrap();
-            sleep_ms(10_000).await;
-            world.network.delay_ms.set(100);
-            world.start(late, disk);
-            world.write_through(late).await;
-            sleep_ms(2_000).await;
-            let before = left_s(world, id).await;
+            sleep_ms(5_000).await;
             world.power_off(leader);
             world.until_ready().await;
-            let after = left_s(world, id).await;
-            assert!((before - 10..=before).contains(&after), "{before} {after}");
+            assert_eq!(world.leader(), successor);
+            assert!((48..=55).contains(&left_s(world, id).await));
         });
     }
+}
+
+#[test]
+#[ignore = ".ci/search"]
+fn a_lease_keeps_its_age_although_a_voter_applies_its_grant_late() {
+    passes(Config::local(), async |world| {
+        let (leader, late) = (world.leader(), world.by_role()[1]);
+        world.write_through(late).await;
+        let disk = world.shut_down(late).await;
+        // More entries than one append carries, so the voter needs several round trips to reach the grant.
+        for _ in 0..300 {
+            world.write_through(leader).await;
+        }
+        let id = Client::at(leader).grant(0, 3_600).await.unwrap();
+        sleep_ms(10_000).await;
+        world.network.delay_ms.set(100);
+        world.start(late, disk);
+        world.write_through(late).await;
+        sleep_ms(2_000).await;
+        let before = left_s(world, id).await;
+        world.power_off(leader);
+        world.until_ready().await;
+        let after = left_s(world, id).await;
+        assert!((before - 10..=before).contains(&after), "{before} {after}");
+    });
 }

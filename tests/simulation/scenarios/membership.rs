@@ -91,112 +91,108 @@ fn a_follower_confirms_a_membership_that_it_missed_at_its_block() {
     });
 }
 
-mod slow {
-    use super::*;
+#[test]
+#[ignore = ".ci/search"]
+fn fast_elections_resume_after_a_new_voter_and_after_a_removed_leader() {
+    passes(Config::shipped(), async |world| {
+        every(1_000, operation);
+        world.until_window_opens().await;
+        world.join();
+        world.until_members_vote().await;
+        world.until_window_opens().await;
+        let removed = world.replica(world.leader()).unwrap();
+        world.remove(&[removed.peer.token]).await;
+        world.until_ended(&removed).await;
+        world.until_members_vote().await;
+        world.until_window_opens().await;
+        world.chain.is_unreachable.set(true);
+        world.power_off(world.leader());
+        let began = now_ms();
+        world.until_ready().await;
+        assert!(now_ms() - began < 15_000);
+    });
+}
 
-    #[test]
-    #[ignore = ".ci/search"]
-    fn fast_elections_resume_after_a_new_voter_and_after_a_removed_leader() {
-        passes(Config::shipped(), async |world| {
-            every(1_000, operation);
-            world.until_window_opens().await;
-            world.join();
-            world.until_members_vote().await;
-            world.until_window_opens().await;
-            let removed = world.replica(world.leader()).unwrap();
-            world.remove(&[removed.peer.token]).await;
-            world.until_ended(&removed).await;
-            world.until_members_vote().await;
-            world.until_window_opens().await;
-            world.chain.is_unreachable.set(true);
-            world.power_off(world.leader());
-            let began = now_ms();
-            world.until_ready().await;
-            assert!(now_ms() - began < 15_000);
-        });
-    }
+#[test]
+#[ignore = ".ci/search"]
+fn new_members_catch_up_from_a_snapshot_and_count_for_the_quorum() {
+    let config = Config {
+        snapshot_after_bytes: 1 << 10,
+        ..founders(3)
+    };
+    passes(config, async |world| {
+        let [leader, follower, _] = world.by_role().try_into().unwrap();
+        world.compact_logs().await;
+        world.join();
+        world.join();
+        world.until_members_vote().await;
+        world.until_ready().await;
+        world.power_off(leader);
+        world.power_off(follower);
+        world.verify().await;
+    });
+}
 
-    #[test]
-    #[ignore = ".ci/search"]
-    fn new_members_catch_up_from_a_snapshot_and_count_for_the_quorum() {
-        let config = Config {
-            snapshot_after_bytes: 1 << 10,
-            ..founders(3)
-        };
-        passes(config, async |world| {
-            let [leader, follower, _] = world.by_role().try_into().unwrap();
-            world.compact_logs().await;
-            world.join();
-            world.join();
-            world.until_members_vote().await;
-            world.until_ready().await;
-            world.power_off(leader);
-            world.power_off(follower);
-            world.verify().await;
-        });
-    }
-
-    #[test]
-    #[ignore = ".ci/search"]
-    fn no_election_is_paid_for_without_a_raft_quorum() {
-        passes(founders(4), async |world| {
-            let [leader, dead, first, second] = world.by_role().try_into().unwrap();
-            let (term, disk) = (world.chain.view().term, world.power_off(leader));
-            world.power_off(dead);
-            // Two of the contract's three voters could elect, but Raft still has four.
-            world.remove(&[dead]).await;
-            sleep_ms(15_000).await;
-            for node in [first, second] {
-                let stall = world.replica(node).unwrap().status().stall;
-                let Some(Stall::NoLogQuorum { absent, .. }) = stall else {
-                    panic!("{stall:?}");
-                };
-                assert!(absent.contains(&leader) && absent.contains(&dead));
-            }
-            assert_eq!(world.chain.view().term, term);
-            world.start(leader, disk);
-            world.verify().await;
-        });
-    }
-
-    #[test]
-    #[ignore = ".ci/search"]
-    fn the_last_member_gets_the_writes_that_only_removed_nodes_have() {
-        for starts_first in [true, false] {
-            passes(trusting_disks(), async move |world| {
-                let (stays, removed) = follower_and_rest(world);
-                let disk = world.power_off(stays);
-                world.write_through(removed[0]).await;
-                if starts_first {
-                    world.network.isolate(&[stays]);
-                    world.start(stays, disk);
-                    let is_registered = async || world.replica(stays).is_some();
-                    world.until("the node has registered", is_registered).await;
-                    world.remove(&removed).await;
-                    world.network.heal();
-                } else {
-                    world.remove(&removed).await;
-                    world.start(stays, disk);
-                }
-                world.verify().await;
-            });
+#[test]
+#[ignore = ".ci/search"]
+fn no_election_is_paid_for_without_a_raft_quorum() {
+    passes(founders(4), async |world| {
+        let [leader, dead, first, second] = world.by_role().try_into().unwrap();
+        let (term, disk) = (world.chain.view().term, world.power_off(leader));
+        world.power_off(dead);
+        // Two of the contract's three voters could elect, but Raft still has four.
+        world.remove(&[dead]).await;
+        sleep_ms(15_000).await;
+        for node in [first, second] {
+            let stall = world.replica(node).unwrap().status().stall;
+            let Some(Stall::NoLogQuorum { absent, .. }) = stall else {
+                panic!("{stall:?}");
+            };
+            assert!(absent.contains(&leader) && absent.contains(&dead));
         }
-    }
+        assert_eq!(world.chain.view().term, term);
+        world.start(leader, disk);
+        world.verify().await;
+    });
+}
 
-    /// The boot takes longer than removed nodes would wait for a leader that does without them.
-    #[test]
-    #[ignore = ".ci/search"]
-    fn removed_nodes_wait_for_the_last_members_slow_boot() {
-        passes(trusting_disks(), async |world| {
+#[test]
+#[ignore = ".ci/search"]
+fn the_last_member_gets_the_writes_that_only_removed_nodes_have() {
+    for starts_first in [true, false] {
+        passes(trusting_disks(), async move |world| {
             let (stays, removed) = follower_and_rest(world);
-            world.network.isolate(&[stays]);
-            world.remove(&removed).await;
-            sleep_ms(8_000).await;
             let disk = world.power_off(stays);
-            world.network.heal();
-            sleep_ms(11 * world.config.timing.fail_ms).await;
-            world.start(stays, disk);
+            world.write_through(removed[0]).await;
+            if starts_first {
+                world.network.isolate(&[stays]);
+                world.start(stays, disk);
+                let is_registered = async || world.replica(stays).is_some();
+                world.until("the node has registered", is_registered).await;
+                world.remove(&removed).await;
+                world.network.heal();
+            } else {
+                world.remove(&removed).await;
+                world.start(stays, disk);
+            }
             world.verify().await;
         });
     }
+}
+
+/// The boot takes longer than removed nodes would wait for a leader that does without them.
+#[test]
+#[ignore = ".ci/search"]
+fn removed_nodes_wait_for_the_last_members_slow_boot() {
+    passes(trusting_disks(), async |world| {
+        let (stays, removed) = follower_and_rest(world);
+        world.network.isolate(&[stays]);
+        world.remove(&removed).await;
+        sleep_ms(8_000).await;
+        let disk = world.power_off(stays);
+        world.network.heal();
+        sleep_ms(11 * world.config.timing.fail_ms).await;
+        world.start(stays, disk);
+        world.verify().await;
+    });
 }

@@ -111,24 +111,19 @@ fn a_promise_ends_when_its_candidate_dies() {
     });
 }
 
-mod slow {
-    use super::*;
-
-    #[test]
-    #[ignore = ".ci/search"]
-    fn short_pauses_do_not_delay_a_later_failover() {
-        passes(Config::shipped(), async |world| {
-            world.until_window_opens().await;
-            let leader = world.process(Token(3));
-            for _ in 0..15 {
-                leader.pause(350).await;
-                sleep_ms(400).await;
-            }
-            let ((), pause_ms) =
-                tokio::join!(leader.pause(8_000), longest_pause_ms(Token(1), 4_000));
-            assert!(pause_ms < 2_500, "{pause_ms} ms");
-        });
-    }
+#[test]
+#[ignore = ".ci/search"]
+fn short_pauses_do_not_delay_a_later_failover() {
+    passes(Config::shipped(), async |world| {
+        world.until_window_opens().await;
+        let leader = world.process(Token(3));
+        for _ in 0..15 {
+            leader.pause(350).await;
+            sleep_ms(400).await;
+        }
+        let ((), pause_ms) = tokio::join!(leader.pause(8_000), longest_pause_ms(Token(1), 4_000));
+        assert!(pause_ms < 2_500, "{pause_ms} ms");
+    });
 }
 
 #[test]

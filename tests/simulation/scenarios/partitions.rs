@@ -48,44 +48,40 @@ fn a_single_node_keeps_its_term_while_idle_and_survives_a_crash() {
     });
 }
 
-mod slow {
-    use super::*;
-
-    #[test]
-    #[ignore = ".ci/search"]
-    fn a_leader_that_only_sends_or_only_receives_is_replaced() {
-        passes(Config::deployed(), async |world| {
-            for sends in [true, false] {
-                let old = world.replica(world.leader()).unwrap();
-                let token = old.peer.token;
-                world.network.isolate(&[token]);
-                let cuts = &world.network.cuts;
-                cuts.borrow_mut().retain(|(_, to)| (*to == token) == sends);
-                until_replaced(world, token).await;
-                assert!(Client::at(token).put("key", 8, 0).await.is_err());
-                world.network.heal();
-                world.verify().await;
-                let (term, successor) = (world.chain.view().term, Some(world.leader()));
-                let warnings = &old.machine.state().warnings;
-                assert_eq!(warnings.last(), Some(&Warning::Deposed { term, successor }));
-            }
-        });
-    }
-
-    /// The requests that arrived during the pause are the first thing that it sees, and the history checks their answers.
-    #[test]
-    #[ignore = ".ci/search"]
-    fn a_paused_leader_answers_nothing_from_its_old_state() {
-        passes(Config::deployed(), async |world| {
-            let (old, process) = (world.leader(), world.process(world.leader()));
-            world.replica(old).unwrap().set_blind(true);
-            tokio::join!(process.pause(30_000), until_replaced(world, old), async {
-                sleep_ms(29_000).await;
-                let client = Client::at(old);
-                drop(tokio::join!(client.put("key", 8, 0), client.read_all(0)));
-            });
-            world.replica(old).unwrap().set_blind(false);
+#[test]
+#[ignore = ".ci/search"]
+fn a_leader_that_only_sends_or_only_receives_is_replaced() {
+    passes(Config::deployed(), async |world| {
+        for sends in [true, false] {
+            let old = world.replica(world.leader()).unwrap();
+            let token = old.peer.token;
+            world.network.isolate(&[token]);
+            let cuts = &world.network.cuts;
+            cuts.borrow_mut().retain(|(_, to)| (*to == token) == sends);
+            until_replaced(world, token).await;
+            assert!(Client::at(token).put("key", 8, 0).await.is_err());
+            world.network.heal();
             world.verify().await;
+            let (term, successor) = (world.chain.view().term, Some(world.leader()));
+            let warnings = &old.machine.state().warnings;
+            assert_eq!(warnings.last(), Some(&Warning::Deposed { term, successor }));
+        }
+    });
+}
+
+/// The requests that arrived during the pause are the first thing that it sees, and the history checks their answers.
+#[test]
+#[ignore = ".ci/search"]
+fn a_paused_leader_answers_nothing_from_its_old_state() {
+    passes(Config::deployed(), async |world| {
+        let (old, process) = (world.leader(), world.process(world.leader()));
+        world.replica(old).unwrap().set_blind(true);
+        tokio::join!(process.pause(30_000), until_replaced(world, old), async {
+            sleep_ms(29_000).await;
+            let client = Client::at(old);
+            drop(tokio::join!(client.put("key", 8, 0), client.read_all(0)));
         });
-    }
+        world.replica(old).unwrap().set_blind(false);
+        world.verify().await;
+    });
 }

@@ -167,97 +167,93 @@ fn a_sole_voter_with_a_slow_disk_needs_one_election_after_a_restart() {
     }
 }
 
-mod slow {
-    use super::*;
+/// Its disk is complete, so nothing is given up. The consent only lets it accept the snapshot.
+#[test]
+#[ignore = ".ci/search"]
+fn an_owners_consent_lets_a_lagging_node_install_a_snapshot_in_a_cold_start() {
+    passes(compacting(), async |world| {
+        let [leader, away, dead] = world.by_role().try_into().unwrap();
+        let disk = world.power_off(away);
+        world.compact_logs().await;
+        world.power_off(dead);
+        power_cycle(world, &[leader], 0).await;
+        world.start(away, disk);
+        needs_owners(world, &[away]).await;
+        world.verify().await;
+        assert!(matches!(restarts(world, away), (1.., 0)));
+    });
+}
 
-    /// Its disk is complete, so nothing is given up. The consent only lets it accept the snapshot.
-    #[test]
-    #[ignore = ".ci/search"]
-    fn an_owners_consent_lets_a_lagging_node_install_a_snapshot_in_a_cold_start() {
-        passes(compacting(), async |world| {
-            let [leader, away, dead] = world.by_role().try_into().unwrap();
-            let disk = world.power_off(away);
-            world.compact_logs().await;
-            world.power_off(dead);
-            power_cycle(world, &[leader], 0).await;
-            world.start(away, disk);
-            needs_owners(world, &[away]).await;
-            world.verify().await;
-            assert!(matches!(restarts(world, away), (1.., 0)));
-        });
-    }
+#[test]
+#[ignore = ".ci/search"]
+fn a_stale_disk_and_a_lagging_node_wait_for_the_node_that_has_the_writes() {
+    passes(Config::deployed(), async |world| {
+        let [leader, stale, lagging] = world.by_role().try_into().unwrap();
+        // The lagging node is cut off before the copy, so it cannot know later that the disk is stale.
+        world.network.isolate(&[lagging]);
+        let (copy, term) = (world.copy_disk(stale), world.chain.view().term);
+        world.write_through(leader).await;
+        world.power_off(stale);
+        world.network.heal();
+        world.network.isolate(&[leader]);
+        world.start(stale, copy);
+        sleep_ms(STALL_MS).await;
+        for node in [stale, lagging] {
+            let stall = world.replica(node).unwrap().status().stall;
+            let waits =
+                matches!(&stall, Some(Stall::ColdStart { absent, .. }) if *absent == [leader]);
+            assert!(waits, "{stall:?}");
+        }
+        assert_eq!(world.chain.view().term, term);
+        world.network.heal();
+        world.verify().await;
+        assert_eq!(restarts(world, leader).1, 0);
+    });
+}
 
-    #[test]
-    #[ignore = ".ci/search"]
-    fn a_stale_disk_and_a_lagging_node_wait_for_the_node_that_has_the_writes() {
-        passes(Config::deployed(), async |world| {
-            let [leader, stale, lagging] = world.by_role().try_into().unwrap();
-            // The lagging node is cut off before the copy, so it cannot know later that the disk is stale.
-            world.network.isolate(&[lagging]);
-            let (copy, term) = (world.copy_disk(stale), world.chain.view().term);
-            world.write_through(leader).await;
-            world.power_off(stale);
-            world.network.heal();
-            world.network.isolate(&[leader]);
-            world.start(stale, copy);
-            sleep_ms(STALL_MS).await;
-            for node in [stale, lagging] {
-                let stall = world.replica(node).unwrap().status().stall;
-                let waits =
-                    matches!(&stall, Some(Stall::ColdStart { absent, .. }) if *absent == [leader]);
-                assert!(waits, "{stall:?}");
-            }
-            assert_eq!(world.chain.view().term, term);
-            world.network.heal();
-            world.verify().await;
-            assert_eq!(restarts(world, leader).1, 0);
-        });
-    }
+#[test]
+#[ignore = ".ci/search"]
+fn an_owners_recovery_installs_a_snapshot_from_the_last_remaining_disk() {
+    passes(compacting(), async |world| {
+        let [leader, first, second] = world.by_role().try_into().unwrap();
+        world.compact_logs().await;
+        for node in [first, second] {
+            world.power_off(node);
+            world.start(node, Arc::default());
+        }
+        power_cycle(world, &[leader], 0).await;
+        needs_owners(world, &[first]).await;
+        world.verify().await;
+        assert!(has_noticed(world, first, |it| *it == Notice::Lost(Loss::NoLog)));
+        assert_eq!(restarts(world, second).1, 1);
+        // The disks count as complete again.
+        power_cycle(world, &world.tokens(), 0).await;
+        world.verify().await;
+    });
+}
 
-    #[test]
-    #[ignore = ".ci/search"]
-    fn an_owners_recovery_installs_a_snapshot_from_the_last_remaining_disk() {
-        passes(compacting(), async |world| {
-            let [leader, first, second] = world.by_role().try_into().unwrap();
-            world.compact_logs().await;
-            for node in [first, second] {
-                world.power_off(node);
-                world.start(node, Arc::default());
-            }
-            power_cycle(world, &[leader], 0).await;
-            needs_owners(world, &[first]).await;
-            world.verify().await;
-            assert!(has_noticed(world, first, |it| *it == Notice::Lost(Loss::NoLog)));
-            assert_eq!(restarts(world, second).1, 1);
-            // The disks count as complete again.
-            power_cycle(world, &world.tokens(), 0).await;
-            world.verify().await;
-        });
-    }
-
-    #[test]
-    #[ignore = ".ci/search"]
-    fn disks_from_before_the_term_mark_need_a_majority_of_owners() {
-        passes(Config::deployed(), async |world| {
-            let nodes = world.tokens();
-            let copies = Vec::from_iter(nodes.iter().map(|it| world.copy_disk(*it)));
-            // The second election records where the term before it began.
-            for _ in 0..2 {
-                // A candidate proposes that mark only once the heartbeats show that the voters have it.
-                sleep_ms(1_500).await;
-                world.restart(world.leader()).await;
-                world.until_ready().await;
-            }
-            for (node, copy) in nodes.iter().zip(copies) {
-                world.power_off(*node);
-                world.start(*node, copy);
-            }
-            world.history.accepts_loss.set(true);
-            needs_owners(world, &nodes[..2]).await;
+#[test]
+#[ignore = ".ci/search"]
+fn disks_from_before_the_term_mark_need_a_majority_of_owners() {
+    passes(Config::deployed(), async |world| {
+        let nodes = world.tokens();
+        let copies = Vec::from_iter(nodes.iter().map(|it| world.copy_disk(*it)));
+        // The second election records where the term before it began.
+        for _ in 0..2 {
+            // A candidate proposes that mark only once the heartbeats show that the voters have it.
+            sleep_ms(1_500).await;
+            world.restart(world.leader()).await;
             world.until_ready().await;
-            let is_short = |it: &Notice| matches!(it, Notice::Lost(Loss::Short { .. }));
-            assert!(has_noticed(world, nodes[0], is_short));
-            assert_eq!(restarts(world, nodes[0]).1, 1);
-        });
-    }
+        }
+        for (node, copy) in nodes.iter().zip(copies) {
+            world.power_off(*node);
+            world.start(*node, copy);
+        }
+        world.history.accepts_loss.set(true);
+        needs_owners(world, &nodes[..2]).await;
+        world.until_ready().await;
+        let is_short = |it: &Notice| matches!(it, Notice::Lost(Loss::Short { .. }));
+        assert!(has_noticed(world, nodes[0], is_short));
+        assert_eq!(restarts(world, nodes[0]).1, 1);
+    });
 }

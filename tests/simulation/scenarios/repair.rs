@@ -123,29 +123,25 @@ fn a_damaged_new_leader_commits_with_one_follower_of_either_release() {
     }
 }
 
-mod slow {
-    use super::*;
-
-    #[test]
-    #[ignore = ".ci/search"]
-    fn a_damaged_leader_that_is_an_entry_ahead_needs_no_owner() {
-        passes(Config::shipped(), async |world| {
-            let [leader, away, other] = damage_what_a_follower_needs(world).await;
-            world.network.isolate(&[other]);
-            spawn(async move { drop(Client::at(leader).put("ahead", 8, 0).await) });
-            world.start(away, world.copy_disk(away));
-            let log = |node| world.replica(node).unwrap().store.clone();
-            let has_noticed = async || log(leader).damage().is_some();
-            world
-                .until("the leader finds the damage", has_noticed)
-                .await;
-            assert!(log(leader).status().position > log(other).status().position);
-            world.network.heal();
-            world.until_repaired(leader).await;
-            world.verify().await;
-            assert_eq!(restarts(world, away).1, 0);
-        });
-    }
+#[test]
+#[ignore = ".ci/search"]
+fn a_damaged_leader_that_is_an_entry_ahead_needs_no_owner() {
+    passes(Config::shipped(), async |world| {
+        let [leader, away, other] = damage_what_a_follower_needs(world).await;
+        world.network.isolate(&[other]);
+        spawn(async move { drop(Client::at(leader).put("ahead", 8, 0).await) });
+        world.start(away, world.copy_disk(away));
+        let log = |node| world.replica(node).unwrap().store.clone();
+        let has_noticed = async || log(leader).damage().is_some();
+        world
+            .until("the leader finds the damage", has_noticed)
+            .await;
+        assert!(log(leader).status().position > log(other).status().position);
+        world.network.heal();
+        world.until_repaired(leader).await;
+        world.verify().await;
+        assert_eq!(restarts(world, away).1, 0);
+    });
 }
 
 /// The damage spares the acknowledged writes that only this disk has.

@@ -336,67 +336,63 @@ fn packet_loss_and_distance_cause_no_election() {
     );
 }
 
-mod slow {
-    use super::*;
-
-    #[test]
-    #[ignore = ".ci/search"]
-    fn a_failover_needs_no_chain_and_is_recorded_when_it_returns() {
-        let outages: [fn(&World, bool); 3] = [
-            |world, is_on| world.chain.is_unreachable.set(is_on),
-            |world, is_on| world.chain.is_halted.set(is_on),
-            |world, is_on| {
-                *world.chain.without_gas.borrow_mut() = if is_on {
-                    world.tokens()
-                } else {
-                    vec![Token(2)]
-                }
-            },
-        ];
-        for outage in outages {
-            passes(Config::shipped(), async move |world| {
-                world.until_window_opens().await;
-                outage(world, true);
-                world.network.isolate(&[Token(3)]);
-                assert!(takeover_ms(world, 2).await < 1_100);
-                world.network.heal();
-                sleep_ms(5_000).await;
-                world.until_ready().await;
-                assert_eq!(
-                    (world.leader(), world.chain.view().leader),
-                    (Token(2), Some(Token(3)))
-                );
-                outage(world, false);
-                until_recorded(world, 2).await;
-                world.chain.mine().await.vote_out(now_ms());
-                until_recorded(world, 3).await;
-                world.verify().await;
-            });
-        }
-    }
-
-    #[test]
-    #[ignore = ".ci/search"]
-    fn a_replaced_leader_commits_nothing_with_a_stale_disk() {
-        passes(Config::shipped(), async |world| {
-            world.until_window_opens().await;
-            let stale = world.copy_disk(Token(1));
-            world.chain.without_gas.replace(vec![Token(1), Token(2)]);
-            world.network.isolate(&[Token(3)]);
-            takeover_ms(world, 2).await;
-            world.power_off(Token(1));
-            world.network.heal();
-            world.network.isolate(&[Token(2)]);
-            world.start(Token(1), stale);
-            let end = now_ms() + 25_000;
-            while now_ms() < end {
-                assert!(Client::at(Token(3)).put("fork", 8, 0).await.is_err());
-                assert!(Client::at(Token(3)).read_all(0).await.is_err());
+#[test]
+#[ignore = ".ci/search"]
+fn a_failover_needs_no_chain_and_is_recorded_when_it_returns() {
+    let outages: [fn(&World, bool); 3] = [
+        |world, is_on| world.chain.is_unreachable.set(is_on),
+        |world, is_on| world.chain.is_halted.set(is_on),
+        |world, is_on| {
+            *world.chain.without_gas.borrow_mut() = if is_on {
+                world.tokens()
+            } else {
+                vec![Token(2)]
             }
-            assert!(!world.has_caught_up(Token(1)));
+        },
+    ];
+    for outage in outages {
+        passes(Config::shipped(), async move |world| {
+            world.until_window_opens().await;
+            outage(world, true);
+            world.network.isolate(&[Token(3)]);
+            assert!(takeover_ms(world, 2).await < 1_100);
             world.network.heal();
-            world.chain.without_gas.take();
+            sleep_ms(5_000).await;
+            world.until_ready().await;
+            assert_eq!(
+                (world.leader(), world.chain.view().leader),
+                (Token(2), Some(Token(3)))
+            );
+            outage(world, false);
+            until_recorded(world, 2).await;
+            world.chain.mine().await.vote_out(now_ms());
+            until_recorded(world, 3).await;
             world.verify().await;
         });
     }
+}
+
+#[test]
+#[ignore = ".ci/search"]
+fn a_replaced_leader_commits_nothing_with_a_stale_disk() {
+    passes(Config::shipped(), async |world| {
+        world.until_window_opens().await;
+        let stale = world.copy_disk(Token(1));
+        world.chain.without_gas.replace(vec![Token(1), Token(2)]);
+        world.network.isolate(&[Token(3)]);
+        takeover_ms(world, 2).await;
+        world.power_off(Token(1));
+        world.network.heal();
+        world.network.isolate(&[Token(2)]);
+        world.start(Token(1), stale);
+        let end = now_ms() + 25_000;
+        while now_ms() < end {
+            assert!(Client::at(Token(3)).put("fork", 8, 0).await.is_err());
+            assert!(Client::at(Token(3)).read_all(0).await.is_err());
+        }
+        assert!(!world.has_caught_up(Token(1)));
+        world.network.heal();
+        world.chain.without_gas.take();
+        world.verify().await;
+    });
 }

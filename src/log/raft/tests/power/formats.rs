@@ -59,14 +59,10 @@ async fn format_4_migrates_after_a_failure_at_any_step() {
     migrates_after_any_failure(FeatureLevel::V1).await;
 }
 
-mod slow {
-    use super::*;
-
-    #[tokio::test]
-    #[ignore = ".ci/search"]
-    async fn format_5_and_its_journal_migrate_after_a_failure_at_any_step() {
-        migrates_after_any_failure(FeatureLevel::V2).await;
-    }
+#[tokio::test]
+#[ignore = ".ci/search"]
+async fn format_5_and_its_journal_migrate_after_a_failure_at_any_step() {
+    migrates_after_any_failure(FeatureLevel::V2).await;
 }
 
 #[tokio::test]

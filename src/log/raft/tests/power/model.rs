@@ -187,17 +187,13 @@ pub(super) async fn running(writes: &[&[usize]]) -> (Drive, LogStore, Model) {
     (drive, store, model)
 }
 
-mod slow {
-    use super::*;
-
-    #[tokio::test]
-    #[ignore = ".ci/search"]
-    async fn acknowledged_entries_survive_and_truncated_ones_stay_away_at_any_step() {
-        let empty = Drive::default();
-        empty.log(ME).unwrap().close().await;
-        let (step, _) = fail_at_each_step((&empty, &Model::default()), work).await;
-        assert!(step > 50, "{step} writes and syncs");
-    }
+#[tokio::test]
+#[ignore = ".ci/search"]
+async fn acknowledged_entries_survive_and_truncated_ones_stay_away_at_any_step() {
+    let empty = Drive::default();
+    empty.log(ME).unwrap().close().await;
+    let (step, _) = fail_at_each_step((&empty, &Model::default()), work).await;
+    assert!(step > 50, "{step} writes and syncs");
 }
 
 #[tokio::test]
