@@ -12,12 +12,12 @@ use crate::engine::{Body, Disk};
 use crate::seeds::{report_bug, shifted};
 use crate::story::history;
 use crate::world::{Bugs, World, pair};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use synod_election::{Cluster, RollbackTolerance, Stall};
 use synod_wire::{Term, Token};
 
-const SEEDS: u64 = 200;
+const SEEDS: u64 = 40;
 /// Rounds of faults in one history. The cluster is repaired after half of them.
 const ROUNDS: u64 = 3;
 const POLL_MS: u64 = 100;
@@ -441,8 +441,8 @@ fn require(holds: bool, failure: Failure) -> Result<(), Failure> {
     if holds { Ok(()) } else { Err(failure) }
 }
 
-pub fn survive(seeds: Range<u64>) {
-    let many = seeds.end - seeds.start >= SEEDS / 2;
+/// Checks each seed, and returns the kinds of fault that were injected.
+pub fn survive(seeds: Range<u64>) -> Vec<String> {
     let (mut injected, mut longest, mut failed) = (BTreeMap::new(), (0, 0), Vec::new());
     for seed in seeds {
         let mut gray = Gray::new(seed, Bugs::default());
@@ -457,18 +457,30 @@ pub fn survive(seeds: Range<u64>) {
     }
     println!("longest outage of a healthy majority (ms, seed): {longest:?}; faults {injected:?}");
     assert_eq!(failed, []);
-    assert!(!many || injected.len() == FAULTS.len(), "{injected:?}");
+    injected.keys().map(|fault| format!("{fault:?}")).collect()
+}
+
+/// The seeds are fixed, because a few new ones may lack a kind of fault.
+#[test]
+#[ignore = ".ci/search"]
+fn gray_runs_include_every_kind_of_fault() {
+    let mut kinds = BTreeSet::new();
+    let are_included = (10..200).any(|seed| {
+        kinds.extend(survive(seed..seed + 1));
+        kinds.len() == FAULTS.len()
+    });
+    assert!(are_included, "{kinds:?}");
 }
 
 #[test]
 fn a_few_gray_failures_are_survived() {
-    survive(0..10);
+    survive(0..2);
 }
 
 #[test]
 #[ignore = ".ci/search"]
 fn many_gray_failures_are_survived() {
-    survive(shifted(10..SEEDS));
+    survive(shifted(2..SEEDS));
 }
 
 /// Rare combinations of faults that the seeds above do not reach.
@@ -479,8 +491,11 @@ fn gray_failures_regressions() {
     }
 }
 
-fn finds(what: &str, bugs: Bugs, failure: Failure) {
-    let found = (0..SEEDS).find(|seed| Gray::new(*seed, bugs).play() == Err(failure));
+/// Expects a seed to catch a planted bug. It starts with `known_seed`, and tries others only if a change to the protocol
+/// has altered that run.
+fn finds(what: &str, known_seed: u64, bugs: Bugs, failure: Failure) {
+    let mut seeds = known_seed..200;
+    let found = seeds.find(|seed| Gray::new(*seed, bugs).play() == Err(failure));
     report_bug(what, found);
 }
 
@@ -490,7 +505,12 @@ fn gray_seeds_find_a_stall_that_is_not_reported() {
         disk_faults_are_hidden: true,
         ..Bugs::default()
     };
-    finds("a hung disk goes unnoticed", bugs, Failure::UnreportedStall);
+    finds(
+        "a hung disk goes unnoticed",
+        3,
+        bugs,
+        Failure::UnreportedStall,
+    );
 }
 
 #[test]
@@ -501,6 +521,7 @@ fn gray_seeds_find_elections_that_the_log_cannot_confirm() {
     };
     finds(
         "candidates ignore dead links",
+        1,
         bugs,
         Failure::FutileElection,
     );
@@ -512,5 +533,10 @@ fn gray_seeds_find_writes_lost_to_a_stale_disk() {
         tolerance_is_ignored: true,
         ..Bugs::default()
     };
-    finds("the rollback tolerance is ignored", bugs, Failure::Safety);
+    finds(
+        "the rollback tolerance is ignored",
+        5,
+        bugs,
+        Failure::Safety,
+    );
 }

@@ -372,9 +372,12 @@ fn a_leader_signs_for_its_successor_only_when_it_has_looked_at_its_own_log() {
 fn each_member_can_force_one_election_a_minute() {
     let mut bench = Bench::new(LEADER);
     let call = Message::CallElection { term: NEXT };
-    let turn = |bench: &mut Bench, from: u64, times: u32| {
-        for _ in 0..times {
-            bench.hear(Token(from), &call);
+    // Runs for this many ticks of 10 ms. The member calls once a second, and in the last tick.
+    let turn = |bench: &mut Bench, from: u64, ticks: u32| {
+        for tick in 0..ticks {
+            if tick.is_multiple_of(100) || tick == ticks - 1 {
+                bench.hear(Token(from), &call);
+            }
             bench.run(10, |_| position(50));
         }
     };

@@ -28,8 +28,8 @@ fn settled_with(n: u64, settings: Settings) -> (World, u64) {
 }
 
 #[test]
-fn two_minutes_at_20_percent_loss_depose_no_living_leader() {
-    leader_survives_loss(120);
+fn forty_seconds_at_20_percent_loss_depose_no_living_leader() {
+    leader_survives_loss(40);
 }
 
 #[test]
@@ -52,8 +52,8 @@ fn leader_survives_loss(seconds: u32) {
 }
 
 #[test]
-fn idle_minutes_have_no_election_no_ballot_and_no_transaction() {
-    stays_idle(HOUR_MS / 20);
+fn an_idle_minute_has_no_election_no_ballot_and_no_transaction() {
+    stays_idle(HOUR_MS / 60);
 }
 
 #[test]

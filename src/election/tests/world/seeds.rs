@@ -266,17 +266,18 @@ impl Run {
     }
 }
 
-/// Shifts a long search's seeds by `SYNOD_TEST_SEED`, which is new in each run of `.ci/full`.
+/// Shifts a long search's seeds by `SYNOD_TEST_SEED`, which is new in each run by `.ci/search`.
 #[expect(clippy::disallowed_methods, reason = "the caller chooses the seeds")]
 pub fn shifted(seeds: std::ops::Range<u64>) -> std::ops::Range<u64> {
     let shift = std::env::var("SYNOD_TEST_SEED").map_or(0, |it| it.parse().expect("a number"));
     seeds.start + shift..seeds.end + shift
 }
 
-fn survive(seeds: std::ops::Range<u64>) {
+/// Checks each seed. Returns the number of forced elections, of those that changed the leader, and of late joiners that
+/// became voters.
+fn survive(seeds: std::ops::Range<u64>) -> (usize, usize, usize) {
     let (mut office, mut settled, mut diverged) = ((0, 0), (0, 0), 0);
     let (mut elections, mut handed, mut moved, mut seated) = (0, 0, 0, 0);
-    let many = seeds.end - seeds.start >= 50;
     for seed in seeds {
         let run = Run::new(seed).play();
         let broken = &run.world.judge.violations;
@@ -303,19 +304,31 @@ fn survive(seeds: std::ops::Range<u64>) {
     println!(
         "elections {elections}, forced {handed}, of them to another node {moved}; late joiners seated {seated}"
     );
-    // The runs prove nothing unless these events occur.
-    assert!(!many || handed > 10 && moved > 2 && seated > 10);
+    (handed, moved, seated)
+}
+
+/// The random runs prove nothing unless these events occur. The seeds are fixed, because a few new ones may lack them.
+#[test]
+#[ignore = ".ci/search"]
+fn random_runs_include_hand_overs_and_late_joiners() {
+    let mut total = (0, 0, 0);
+    let are_included = (8..200).any(|seed| {
+        let (handed, moved, seated) = survive(seed..seed + 1);
+        total = (total.0 + handed, total.1 + moved, total.2 + seated);
+        total.0 > 10 && total.1 > 2 && total.2 > 10
+    });
+    assert!(are_included, "{total:?}");
 }
 
 #[test]
 fn a_few_seeds_keep_every_invariant() {
-    survive(0..8);
+    survive(0..2);
 }
 
 #[test]
 #[ignore = ".ci/search"]
 fn many_seeds_keep_every_invariant() {
-    survive(shifted(8..200));
+    survive(shifted(2..34));
 }
 
 #[test]

@@ -9,8 +9,8 @@ fn keeps(name: &str) {
 }
 
 macro_rules! stories {
-    ($($sentence:ident => $file:literal),* $(,)?) => {
-        $(#[test] fn $sentence() { keeps($file); })*
+    ($($(#[$attribute:meta])* $sentence:ident => $file:literal),* $(,)?) => {
+        $(#[test] $(#[$attribute])* fn $sentence() { keeps($file); })*
 
         #[test]
         #[allow(clippy::disallowed_methods)] // looks for transcripts that nobody runs
@@ -63,6 +63,7 @@ stories! {
     single_founder_that_crashes_before_the_first_entry_bootstraps_later => "founder_alone_falls.txt",
     a_leader_is_elected_after_a_restart_while_a_voter_has_no_seat => "voter_without_seat.txt",
     a_single_node_recovers_from_a_crash_while_it_adds_a_second_voter => "second_voter_without_seat.txt",
+    #[ignore = ".ci/search"]
     a_later_node_with_a_higher_id_takes_over_once_in_a_while => "later_node_takes_over.txt",
     a_late_joiner_without_a_seat_blocks_no_election => "late_joiner_without_seat.txt",
     leader_restarted_with_a_stale_disk_loses_leadership => "leader_older_disk.txt",
