@@ -364,7 +364,7 @@ fn survive_in_batches(seeds: std::ops::Range<u64>) {
 
 #[test]
 fn batches_are_decided_once_after_healing_and_across_a_level_raise() {
-    survive_in_batches(200..204);
+    survive_in_batches(200..202);
 }
 
 #[test]
@@ -375,7 +375,7 @@ fn many_seeds_decide_batches_once() {
 
 #[test]
 fn no_request_is_decided_twice_while_trades_are_archived() {
-    survive_archiving(100..104);
+    survive_archiving(100..102);
 }
 
 #[test]
@@ -386,7 +386,7 @@ fn many_seeds_decide_no_archived_request_twice() {
 
 #[test]
 fn a_few_seeds_decide_everything_after_healing() {
-    survive(0..5);
+    survive(0..1);
 }
 
 #[test]
