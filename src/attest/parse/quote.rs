@@ -511,8 +511,9 @@ mod tests {
                 found: QUOTE_MAX + 1
             }
         );
-        for end in 0..v4().len() {
-            assert!(parse(&v4()[..end]).is_err(), "{end}");
+        let quote = v4();
+        for end in 0..quote.len() {
+            assert!(parse(&quote[..end]).is_err(), "{end}");
         }
     }
 

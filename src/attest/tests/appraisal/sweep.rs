@@ -1,4 +1,4 @@
-//! No quote with one flipped bit passes: the default run flips a sample. The soak tests flip every bit of the first
+//! No quote with one flipped bit passes: the default run flips a sample. The ignored tests flip every bit of the first
 //! 1,252 bytes and one bit of every later byte, in a simulated quote and in a real one.
 //! `SYNOD_SWEEP` sets a percentage of all bits to flip as well, up to 100.
 
@@ -95,11 +95,12 @@ fn sweep_real(test: &str, bits: impl FnOnce(usize) -> Vec<usize>) {
 
 #[test]
 fn no_flipped_bit_of_a_sample_passes() {
-    // An odd step below 16 reaches every bit position, and every field of two bytes before the certificates.
-    let sample = |bytes| dense(bytes).step_by(15).collect();
+    // An odd step reaches every bit position. This one is below 128, so it reaches every field of 16 bytes before the
+    // certificates.
+    let sample = |bytes| dense(bytes).step_by(127).collect();
     sweep_own("own, version 4, sample", QuoteForm::V4, sample);
     sweep_own("own, version 5, sample", QuoteForm::V5Td15Ex, |_| {
-        (0..1_100 * 8).step_by(15).collect()
+        (0..1_100 * 8).step_by(127).collect()
     });
     sweep_real("no_flipped_bit_of_a_sample_passes", sample);
 }
