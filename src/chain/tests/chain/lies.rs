@@ -37,7 +37,18 @@ async fn world() -> (synod_devchain::Running, Kms, Chain, Vec<Node>) {
 
 #[tokio::test]
 async fn cluster_registers_and_elects_while_one_of_three_endpoints_lies() {
-    for (name, _, lie) in LIES {
+    check_one_liar_of_three(&["receipts without logs", "a nonce that is too high"]).await;
+}
+
+#[tokio::test]
+#[ignore = ".ci/search"]
+async fn cluster_registers_and_elects_whichever_lie_one_of_three_endpoints_tells() {
+    check_one_liar_of_three(&LIES.map(|it| it.0)).await;
+}
+
+async fn check_one_liar_of_three(names: &[&str]) {
+    for name in names {
+        let (_, _, lie) = LIES.into_iter().find(|it| it.0 == *name).unwrap();
         let (running, kms, truth, nodes) = world().await;
         let honest = url(&running);
         let liar = Liar::before(&honest, lie).await;
@@ -70,7 +81,23 @@ async fn cluster_registers_and_elects_while_one_of_three_endpoints_lies() {
 
 #[tokio::test]
 async fn lies_of_a_sole_endpoint_are_reported_rejected_and_recovered_from() {
-    for (name, keeps, lie) in LIES {
+    check_sole_liar(&[
+        "a receipt that says reverted",
+        "a price beyond reason",
+        "gas beyond reason",
+    ])
+    .await;
+}
+
+#[tokio::test]
+#[ignore = ".ci/search"]
+async fn every_lie_of_a_sole_endpoint_is_reported_rejected_and_recovered_from() {
+    check_sole_liar(&LIES.map(|it| it.0)).await;
+}
+
+async fn check_sole_liar(names: &[&str]) {
+    for name in names {
+        let (_, keeps, lie) = LIES.into_iter().find(|it| it.0 == *name).unwrap();
         let (running, kms, truth, mut nodes) = world().await;
         let liar = Liar::before(&url(&running), lie).await;
         let chain = through(&[&liar.url], truth.domain().contract).await;

@@ -1,10 +1,10 @@
 //! The lifecycle of a cluster in its contract, which must be the same on every supported chain.
 
 use crate::common::{
-    FIRST_GAS, Kms, Node, adopted, certificate, deploy, deploy_for, dev, devchain, registered,
-    session, settings, url,
+    FIRST_GAS, Kms, Node, adopted, certificate, client, deploy, deploy_for, dev, devchain,
+    registered, session, settings, url,
 };
-use std::time::Duration;
+use serde_json::json;
 use synod_chain::governance::{Decision, decide};
 use synod_chain::{Chain, ChainError, ElectionRecord, Ending, Fate, Sent, operator};
 use synod_wire::{Address, Hash, Incarnation, Term, Token};
@@ -14,6 +14,15 @@ fn refused<T: std::fmt::Debug>(result: Result<T, ChainError>) -> String {
         Err(ChainError::Reverted { reason, .. }) => reason,
         other => panic!("expected the contract to refuse, found {other:?}"),
     }
+}
+
+/// Moves the development chain's clock past `end`.
+async fn pass_time(rpc: &str, chain: &Chain, end: u64) {
+    let seconds = (end + 1).saturating_sub(chain.head().await.unwrap().time);
+    let call =
+        json!({ "jsonrpc": "2.0", "id": 1, "method": "evm_increaseTime", "params": [seconds] });
+    client().post(rpc).json(&call).send().await.unwrap();
+    assert!(chain.head().await.unwrap().time > end);
 }
 
 pub async fn life_cycle(rpc: &str) {
@@ -460,13 +469,7 @@ async fn renewed_registration_lasts_and_an_expired_one_needs_a_new_boot() {
     let renewed = chain.renew(&renews.wallet, renews.token, first, newer, later);
     renewed.await.unwrap();
 
-    // nobody sends anything meanwhile: time goes on by being asked for
-    let passed = tokio::time::timeout(Duration::from_secs(30), async {
-        while chain.head().await.unwrap().time <= end {
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
-    });
-    passed.await.expect("the chain's time goes on");
+    pass_time(&url(&running), &chain, end).await;
 
     let late = chain.head().await.unwrap().time + 20;
     let renewed = chain.renew(&lapses.wallet, lapses.token, first, newer, late);
@@ -499,12 +502,7 @@ pub async fn two_of_three_expire(rpc: &str) {
     let first = certificate(&chain, 1, Token(3), &all).await;
     chain.elect(&all[0].wallet, &first, &[]).await.unwrap();
     assert_eq!(chain.view().await.unwrap().quorum(), 2);
-    let passed = tokio::time::timeout(Duration::from_secs(30), async {
-        while chain.head().await.unwrap().time <= end {
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
-    });
-    passed.await.expect("the chain's time goes on");
+    pass_time(rpc, &chain, end).await;
     let view = chain.view().await.unwrap();
     let expired: Vec<Token> = view.expired().collect();
     assert_eq!((view.quorum(), view.majority()), (1, 2));
