@@ -5,6 +5,7 @@ mod level2;
 mod level3;
 mod level4;
 mod level5;
+mod level6;
 mod samples;
 
 use crate::state::Command;
@@ -28,7 +29,8 @@ const GOLDEN: &str = concat!(
     include_str!("../../tests/compat/bytes-0.2.0.txt"),
     include_str!("../../tests/compat/bytes-0.3.0.txt"),
     include_str!("../../tests/compat/bytes-0.4.0.txt"),
-    include_str!("../../tests/compat/bytes-0.5.0.txt")
+    include_str!("../../tests/compat/bytes-0.5.0.txt"),
+    include_str!("../../tests/compat/bytes-0.6.0.txt")
 );
 const LOG: TableDefinition<u64, &[u8]> = TableDefinition::new("log");
 const META: TableDefinition<&str, &[u8]> = TableDefinition::new("meta");

@@ -5,8 +5,8 @@ mod level3;
 mod level4;
 mod migration;
 
-use crate::support::eventually;
 use crate::support::up::Up;
+use crate::support::{eventually, skipped};
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 use std::path::Path;
@@ -28,6 +28,7 @@ async fn turn() -> [SemaphorePermit<'static>; 2] {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = ".ci/release soak"]
 async fn released_data_opens_whole_and_accepts_writes() -> Result<()> {
     let Some(archive) = crate::released("released_data", "data-9bb57b5.tar.gz") else {
         return Ok(());
@@ -62,6 +63,28 @@ async fn each_releases_sample_opens_whole_and_accepts_writes() -> Result<()> {
         }
     }
     Ok(())
+}
+
+/// The recording has incremented the counter once, and the node must find its class without being told the code.
+#[tokio::test]
+async fn a_node_returns_to_its_released_class() -> Result<()> {
+    let probe = Command::new("unshare")
+        .args(["--map-root-user", "--net", "true"])
+        .output();
+    if !probe.is_ok_and(|it| it.status.success()) {
+        skipped("the folder of a class", "it needs network namespaces");
+        return Ok(());
+    }
+    let _turn = turn().await;
+    let home = crate::extract(&crate::recorded("samples/class-0.6.0.tar.gz"))?;
+    let output = tokio::process::Command::new(crate::recorded("increment_in_class"))
+        .arg(crate::support::SYNOD)
+        .arg(home.path())
+        .output()
+        .await?;
+    ensure!(output.status.success(), "{output:?}");
+    let response = serde_json::from_slice(&output.stdout)?;
+    contains(&response, &json!({ "new_value": 2 }))
 }
 
 /// Starts a cluster on the released directory, and returns it with the contents of expected.json.
@@ -138,6 +161,7 @@ async fn all_show(up: &Up, expected: &Value) -> Result<()> {
         "bucket_directory",
         "volumes",
         "scheduled_backup",
+        "recovery_term",
     ] {
         expected.remove(checked_elsewhere);
     }

@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 use std::fs::{self, File};
 use std::process::Command;
 use synod_chain::Wallet;
+use synod_log::FeatureLevel;
 use tempfile::TempDir;
 
 /// The recorded nodes have the chain's URL in their variables, so another port would update them. This one is below
@@ -93,28 +94,27 @@ async fn owner_nonce() -> Result<u64> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn deployment_of_030_stays_unchanged_until_an_option_changes() -> Result<()> {
+async fn deployment_of_the_last_release_stays_unchanged() -> Result<()> {
     let _turn = (turn().await, lock_ports()?);
-    upgrade(&open_unchanged("0.3.0").await?, "kv-retention", "'5m'").await
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn deployment_of_040_stays_unchanged() -> Result<()> {
-    let _turn = (turn().await, lock_ports()?);
-    open_unchanged("0.4.0").await.map(drop)
+    let (version, _) = crate::releases().pop().context("no release")?;
+    open_unchanged(version).await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = ".ci/release soak"]
-async fn deployment_of_040_upgrades_when_an_option_changes() -> Result<()> {
+async fn each_deployment_stays_unchanged_until_an_option_changes() -> Result<()> {
     let _turn = (turn().await, lock_ports()?);
-    upgrade(&open_unchanged("0.4.0").await?, "kv-retention", "'5m'").await
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn deployment_of_050_gets_the_safe_defaults_with_its_next_upgrade() -> Result<()> {
-    let _turn = (turn().await, lock_ports()?);
-    upgrade(&open_unchanged("0.5.0").await?, "kv-retention", "'5m'").await
+    for version in ["0.3.0", "0.4.0", "0.5.0", "0.6.0"] {
+        let site = open_unchanged(version).await.context(version)?;
+        let level = site.feature_level()?;
+        let steps = upgrade(&site).await.context(version)?;
+        // `--yes` does not raise the level, because that cannot be undone.
+        ensure!(site.feature_level()? == level, "{version}: {steps}");
+        if level < FeatureLevel::LATEST.get().into() {
+            raise_level(&site, &steps).context(version)?;
+        }
+    }
+    Ok(())
 }
 
 /// Waits until no other test, in any clone, uses the recorded ports.
@@ -148,8 +148,11 @@ async fn open_unchanged(version: &str) -> Result<Deployment> {
     Ok(site)
 }
 
-/// Sets an option, and checks that every node moves to the new compose file, which has today's defaults.
-async fn upgrade(site: &Deployment, option: &str, value: &str) -> Result<()> {
+/// Sets an option, and checks that every node moves to the new compose file, which has today's defaults. Returns the
+/// output of `synod deploy`.
+async fn upgrade(site: &Deployment) -> Result<String> {
+    let (option, value) = ("kv-retention", "'5m'");
+    let released = site.read("deploy/app-compose.json")?;
     let (identity, vms) = (site.identity()?, site.vms()?);
     let token = site.read("deploy/api-token")?;
     let had_secret = site.read("deploy/variables-secret").is_ok();
@@ -157,11 +160,10 @@ async fn upgrade(site: &Deployment, option: &str, value: &str) -> Result<()> {
     fs::write(site.0.path().join("deploy.toml"), changed)?;
     let steps = site.synod(DEPLOY)?;
     let (upgraded, running) = (site.read("deploy/app-compose.json")?, site.vms()?);
-    let secret = (!had_secret).then_some("variables-hashes");
-    for name in [option, "anchor-pause"].into_iter().chain(secret) {
+    for name in [option, "anchor-pause", "variables-hashes"] {
         ensure!(upgraded.contains(name), "{name} is not in {upgraded}");
         let is_named = steps.contains(&format!("changes    {name}"));
-        ensure!(is_named, "the plan does not name {name}:\n{steps}");
+        ensure!(is_named != released.contains(name), "{name}:\n{steps}");
     }
     let has_new_token = site.read("deploy/api-token")? != token;
     ensure!(
@@ -180,18 +182,20 @@ async fn upgrade(site: &Deployment, option: &str, value: &str) -> Result<()> {
     ensure!(owner_nonce().await? == TRANSACTIONS + 2, "{steps}");
     ensure!(site.identity()? == identity);
     site.serves_its_data()?;
+    Ok(steps)
+}
 
-    // `--yes` leaves the way back to the last release open.
-    ensure!(site.feature_level()? == 5, "{steps}");
+/// Runs the command that the output of `synod deploy` offers.
+fn raise_level(site: &Deployment, steps: &str) -> Result<()> {
+    let latest = FeatureLevel::LATEST.get();
     let check = site.synod("check --read-only --deployment deploy")?;
-    ensure!(check.contains("below level 6"), "{check}");
-    let offer = steps
-        .split_once("run: synod upgrade --raise 6")
-        .context(steps.clone())?
-        .1;
-    let flags = offer.lines().next().unwrap_or_default();
-    site.synod(&format!("upgrade --yes --raise 6 {flags}"))?;
+    ensure!(check.contains(&format!("below level {latest}")), "{check}");
+    let command = format!("upgrade --raise {latest}");
+    let offer = steps.split_once(&format!("run: synod {command}"));
+    let flags = offer.and_then(|it| it.1.lines().next());
+    let flags = flags.with_context(|| steps.to_owned())?;
+    site.synod(&format!("{command} --yes {flags}"))?;
     site.serves_its_data()?;
-    ensure!(site.feature_level()? == 6);
+    ensure!(site.feature_level()? == u64::from(latest));
     Ok(())
 }

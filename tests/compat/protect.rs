@@ -77,6 +77,10 @@ fn released_files_keep_their_options_when_generated_again() -> Result<()> {
         ("0.5.0", "redis", 0),
         ("0.5.0", "signer", 0),
         ("0.5.0", "whole", 1),
+        ("0.6.0", "redis", 0),
+        ("0.6.0", "signer", 0),
+        ("0.6.0", "whole", 0),
+        ("0.6.0", "files", 0),
     ] {
         let recording = Recording::open(release, example)?;
         assert_eq!(recording.audit()?.len(), faults, "{release} {example}");
@@ -99,6 +103,21 @@ fn released_files_keep_their_options_when_generated_again() -> Result<()> {
             );
         }
     }
+    Ok(())
+}
+
+/// A new salt would change the compose hash. The mounts are left out, because their hashes depend on who owns the clone.
+#[test]
+fn released_variables_keep_their_salts() -> Result<()> {
+    let recording = Recording::open("0.6.0", "files")?;
+    let read = || -> Result<_> {
+        let item = |name| recording.read(&format!("app-compose.files/{name}.json"));
+        Ok([item("dotenv")?, item("env-web")?])
+    };
+    let released = read()?;
+    fs::remove_dir_all(recording.dir.join("app-compose.files"))?;
+    recording.protect()?;
+    assert_eq!(read()?, released);
     Ok(())
 }
 

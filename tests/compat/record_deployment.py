@@ -39,6 +39,30 @@ volumes:
 x-synod:
   engine: docker:dind{DIGEST}
 """
+FILES = f"""name: files
+services:
+  web:
+    image: registry.example/web{DIGEST}
+    env_file: web.env
+    environment:
+      GREETING: ${{GREETING}}
+    volumes: ["./site:/site:ro", "./uploads:/uploads"]
+x-synod:
+  engine: docker:dind{DIGEST}
+"""
+
+
+def write_files(folder: Path) -> None:
+    """Writes what FILES refers to: variables, and each kind of entry that a mount can have."""
+    for name, content in {
+        ".env": b"GREETING=hello\n",
+        "web.env": b"COLOUR=mauve\n",
+        "site/index.html": "Zähler\n".encode(),
+        "uploads/logo": b"\xff\x00",
+    }.items():
+        (folder / name).parent.mkdir(parents=True, exist_ok=True)
+        (folder / name).write_bytes(content)
+    (folder / "site/link").symlink_to("index.html")
 
 
 def simulator(program: Path, target: Path) -> None:
@@ -66,12 +90,14 @@ def provider(program: Path, target: Path, name: str) -> None:
 
 
 def protect(program: Path, target: Path) -> None:
-    """Protects one service with guard, one with the sidecar, and a whole application. `command` holds the arguments."""
+    """Protects one service with guard, one with the sidecar, and two whole applications. `command` has the arguments."""
     shutil.copytree(ROOT / "examples/deployment", target / "protect/deployment", dirs_exist_ok=True)
+    write_files(target / "protect/files")
     for name, text, flags in [
         ("redis", (ROOT / "examples/redis/compose.yaml").read_text(), f"--dir /data --owner {OWNER}"),
         ("signer", (ROOT / "examples/signer/compose.yaml").read_text(), "--sidecar"),
         ("whole", WHOLE, f"--owner {OWNER}"),
+        ("files", FILES, f"--owner {OWNER}"),
     ]:
         folder = target / "protect" / name
         folder.mkdir(exist_ok=True)
@@ -82,6 +108,9 @@ def protect(program: Path, target: Path) -> None:
         )
         (folder / "command").write_text(command)
         run(folder, program, *command.split())
+    # These keep secrets out of an owner's repository. The recorded ones are made up, and must be committed.
+    for ignored in target.rglob(".gitignore"):
+        ignored.unlink()
 
 
 def main(program: Path, version: str) -> None:

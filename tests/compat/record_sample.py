@@ -1,6 +1,6 @@
 #!/usr/bin/env -S python3 -B
 """Records a small data directory of a release in tests/compat/samples, with volumes, a local directory and a
-scheduled backup.
+scheduled backup. A second file has the folder of a class.
 
 usage: record_sample.py PROGRAM VERSION
 It needs root, /dev/fuse and the default ports of `synod up`.
@@ -86,13 +86,6 @@ def fill_local_directory(program: Path, data: Path) -> str:
     return run(data, *guard, "--", "sh", "-c", f"cd local && {FILL} && {DESCRIBE}")
 
 
-def fill_format_1(program: Path, data: Path) -> str:
-    """A volume that is created below feature level 4 has format 1. Returns the description of its files."""
-    with cluster(program, data, SYNOD_MAX_FEATURE_LEVEL="3"):
-        volume = Volume(program, data, "format1")
-        return run(data, *volume.command(f"{FILL} && {EDIT} && {DESCRIBE}"))
-
-
 class Volume:
     """A volume of the first application. It is mounted outside the cluster's folder, which gets rolled back."""
 
@@ -146,26 +139,33 @@ def last_backup() -> Any:
     return next(filter(None, (request("backups", port=PORT + offset)["last"] for offset in range(3))), None)
 
 
+def record_class(program: Path, version: str) -> None:
+    with tempfile.TemporaryDirectory() as folder:
+        (home := Path(folder, "home")).mkdir()
+        run(home, HERE / "increment_in_class", program, home, "--class=new")
+        archive(home, HERE / f"samples/class-{version}.tar.gz", (".log", ".toml"))
+
+
 def main(program: Path, version: str) -> None:
     with tempfile.TemporaryDirectory() as folder:
         data, backups = Path(folder, "data"), Path(folder, "data/backups")
         backups.mkdir(parents=True)
-        format_1 = fill_format_1(program, data)
-        with cluster(program, data):
-            request("upgrade", {"level": request("upgrade")["supported_level"]})
+        # The threshold is in KiB, and so low that the sample has a Raft snapshot.
+        with cluster(program, data, SYNOD_SNAPSHOT_AFTER="64"):
             expected = write(version)
             local = fill_local_directory(program, data)
             resident = Volume(program, data, "resident", "--keep-snapshots=4")
             packed = Volume(program, data, "packed", f"--bucket={data}/bucket")
             volumes = {it.dir.name: it.fill() | it.edit() for it in (resident, packed)}
         saved = save_copy(program, data, resident)
-        expected["volumes"] = volumes | {"command": DESCRIBE, "saved": saved, "local": local, "format_1": format_1}
+        expected["volumes"] = volumes | {"command": DESCRIBE, "saved": saved, "local": local}
         with cluster(program, data, SYNOD_BACKUP_TO=str(backups)):
             wait_for("a scheduled backup", last_backup)
             expected["scheduled_backup"] = {name: value for name, value in last_backup().items() if name != "url"}
         (data / "expected.json").write_text(json.dumps(expected, indent=1))
         # `synod up` writes the options and flags again at each start.
         archive(data, HERE / f"samples/{version}.tar.gz", (".log", ".toml", ".flags"))
+    record_class(program, version)
 
 
 if __name__ == "__main__":

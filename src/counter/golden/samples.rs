@@ -19,7 +19,7 @@ use synod_wire::{
 type Body = Proposal<Command>;
 
 pub(super) const CLUSTER: ClusterId = ClusterId(Hash([0xc1; 32]));
-const CANDIDATE: Vote = Vote {
+pub(super) const CANDIDATE: Vote = Vote {
     term: 301,
     voted_for: 2,
     committed: false,

@@ -383,6 +383,15 @@ fn released_files_and_fingerprints_are_reproduced() {
     assert_reproduced("deploy-0.4.0", Format::Current);
 }
 
+/// The KMS that a recorded compose file names.
+fn recorded_kms(keys: &serde_json::Value) -> Kms {
+    Kms {
+        root: Address([1; 20]),
+        key: None,
+        id: hex::decode(keys["key_provider_id"].as_str().unwrap()).unwrap(),
+    }
+}
+
 fn assert_reproduced(folder: &str, format: Format) {
     let recorded = Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("../../../tests/compat")
@@ -395,11 +404,7 @@ fn assert_reproduced(folder: &str, format: Format) {
         assert!(!current.json.contains("os_version") && current.yaml.contains("unless-stopped"));
         let journal: Journal = serde_json::from_str(&state).unwrap();
         let keys: serde_json::Value = serde_json::from_str(&compose).unwrap();
-        let kms = Kms {
-            root: Address([1; 20]),
-            key: None,
-            id: hex::decode(keys["key_provider_id"].as_str().unwrap()).unwrap(),
-        };
+        let kms = recorded_kms(&keys);
         let [contract, anchor] =
             [journal.contract, journal.anchor].map(|it| it.unwrap().parse().unwrap());
         let mut release = Release::new(&spec, format, &kms, contract, anchor).unwrap();
@@ -456,11 +461,7 @@ fn a_released_cluster_gets_the_safe_defaults_with_its_next_upgrade_and_no_sooner
         );
         let keys: serde_json::Value =
             serde_json::from_str(&folder.read("app-compose.json").unwrap().unwrap()).unwrap();
-        let kms = Kms {
-            root: Address([1; 20]),
-            key: None,
-            id: hex::decode(keys["key_provider_id"].as_str().unwrap()).unwrap(),
-        };
+        let kms = recorded_kms(&keys);
         // Whether the nodes pause writes, authenticate variables, and keep their API token.
         let effect = |text: &str| {
             let mut spec = file::parse(format!("backup = 'none'\n{text}").as_bytes()).unwrap();
@@ -485,6 +486,44 @@ fn a_released_cluster_gets_the_safe_defaults_with_its_next_upgrade_and_no_sooner
             "{release} {provider}"
         );
     }
+}
+
+#[test]
+fn a_cluster_of_the_last_release_keeps_its_compose_file_and_its_token() {
+    for provider in ["dstack", "phala"] {
+        let dir = tempfile::tempdir().unwrap();
+        let (file, folder) = recorded_folder("0.6.0", provider, dir.path());
+        let read = |name| folder.read(name).unwrap().unwrap();
+        let (journal, compose) = (Journal::load(&folder).unwrap(), read("app-compose.json"));
+        let keys = serde_json::from_str(&compose).unwrap();
+        let (mut spec, kms) = (file::parse(file.as_bytes()).unwrap(), recorded_kms(&keys));
+        let token = defaults::apply(&mut spec, &folder, &journal, &kms).unwrap();
+        assert_eq!(token, read("api-token").trim());
+        let [contract, anchor] =
+            [journal.contract, journal.anchor].map(|it| it.unwrap().parse().unwrap());
+        let release = Release::new(&spec, Format::Current, &kms, contract, anchor).unwrap();
+        assert_eq!(keys["docker_compose_file"], release.yaml);
+        // Phala rewrites the other keys.
+        assert!(provider == "phala" || release.json == compose);
+    }
+}
+
+/// Guard reads these variables at each start, and an auditor checks the JSON files against the same hashes.
+#[test]
+fn released_files_of_an_application_unpack_and_keep_their_hashes() {
+    use synod_compose::files::{Files, Hashes, VARIABLES, hash};
+    let recorded = Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("../../../tests/compat/deploy-0.6.0/protect/files/app-compose.files");
+    let read = |name: &str| std::fs::read_to_string(recorded.join(name)).unwrap();
+    let names = ["dotenv", "env-web", "file-site", "volume-bind-uploads"];
+    let hashes = Hashes::from(names.map(|it| (it.to_owned(), hash(read(&format!("{it}.json"))))));
+    let variables = read("variables.env");
+    let pairs = variables.lines().filter_map(|it| it.split_once('='));
+    let packed = String::from_iter(pairs.filter(|it| VARIABLES.contains(&it.0)).map(|it| it.1));
+    let files = Files::unpack(&hashes, &packed).unwrap();
+    assert_eq!(files.hashes().unwrap(), hashes);
+    let logo = &files.0["volume-bind-uploads"].entries[1];
+    assert_eq!(logo.content.bytes().unwrap(), [0xff, 0]);
 }
 
 #[test]

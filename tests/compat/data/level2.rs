@@ -87,17 +87,16 @@ pub async fn named_counter(up: &Up, node: u16) -> Result<Value> {
     }))
 }
 
-/// At level 3, a recovery moves the store to revision `term << 40`. Without one, the result is 0.
-pub fn recovery_term(expected: &Value) -> Result<u64> {
-    let revision = expected["kv"]["revision"].as_str().context("revision")?;
-    Ok(revision.parse::<u64>()? >> 40)
+/// The term in which the test has recovered the cluster from a backup, or 0.
+pub fn recovery_term(expected: &Value) -> u64 {
+    expected["recovery_term"].as_u64().unwrap_or(0)
 }
 
 /// The named counter advances, and revoking the lease deletes exactly its keys.
 pub async fn counter_and_lease_still_work(up: &Up, expected: &Value) -> Result<()> {
     let value = number(&expected["named_counter"]["value"])?;
     let mut advance = json!({ "expected": value, "nonce": "01".repeat(32) });
-    advance["accept_recovery"] = recovery_term(expected)?.into();
+    advance["accept_recovery"] = recovery_term(expected).into();
     up.post(1, "counters/disk", "advance", &advance).await?;
     ensure!(named_counter(up, 2).await?["value"] == value + 1);
 
@@ -108,6 +107,29 @@ pub async fn counter_and_lease_still_work(up: &Up, expected: &Value) -> Result<(
     ensure!(kept.len() < before.len(), "the lease has no keys");
     let all = json!({ "key": "AA==", "range_end": "AA==" });
     contains(&etcd(up, 2, "kv/range", all).await?["kvs"], &json!(kept))
+}
+
+/// From level 6 on, a cold start skips revisions and compacts the history. Waits for that, and returns the new
+/// expectation.
+pub async fn after_cold_start(up: &Up, expected: &Value) -> Result<Value> {
+    // The revision jumps to `term << 40`.
+    let term = |kv: &Value| {
+        let revision = kv["revision"].as_str().context("no revision")?;
+        anyhow::Ok(revision.parse::<u64>()? >> 40)
+    };
+    let revision = eventually(SOON, "the revisions jump", async || {
+        let found = kv(up, 1).await?;
+        ensure!(
+            term(&found)? > term(&expected["kv"])?,
+            "{}",
+            found["revision"]
+        );
+        Ok(found["revision"].clone())
+    });
+    let mut expected = expected.clone();
+    expected["kv"]["revision"] = revision.await?;
+    expected["kv"]["kvs_at_400"] = Value::Null;
+    Ok(expected)
 }
 
 async fn restart(mut up: Up, expected: &Value) -> Result<Up> {
@@ -123,6 +145,7 @@ async fn restart(mut up: Up, expected: &Value) -> Result<Up> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = ".ci/release soak"]
 async fn released_data_opens_and_upgrades_to_the_latest_level() -> Result<()> {
     let Some(archive) = crate::released("level2_data", ARCHIVE) else {
         return Ok(());
@@ -146,21 +169,13 @@ async fn released_data_opens_and_upgrades_to_the_latest_level() -> Result<()> {
     }
     all_show(&up, &expected).await?;
 
-    // The restart is a cold start, which skips revisions and compacts the history.
     let up = restart(up, &expected).await?;
-    let mut restarted = expected.clone();
-    let revision = eventually(SOON, "the revisions jump", async || {
-        let found = kv(&up, 1).await?;
-        ensure!(recovery_term(&json!({ "kv": found }))? > 0, "{found}");
-        Ok(found["revision"].clone())
-    });
-    restarted["kv"]["revision"] = revision.await?;
-    restarted["kv"]["kvs_at_400"] = Value::Null;
-    holds_and_accepts_writes(&up, restarted).await?;
+    holds_and_accepts_writes(&up, after_cold_start(&up, &expected).await?).await?;
     counter_and_lease_still_work(&up, &expected).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = ".ci/release soak"]
 async fn released_backup_restores() -> Result<()> {
     let Some(archive) = crate::released("released_backup", ARCHIVE) else {
         return Ok(());

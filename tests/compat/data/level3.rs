@@ -18,7 +18,7 @@ const ARCHIVE: &str = "data-7a6c3ce.tar.gz";
 
 /// Guard checks the counter's MAC and decrypts the records. An export needs no FUSE.
 async fn directory_has_its_files(up: &Up, expected: &Value) -> Result<()> {
-    let (term, expected) = (recovery_term(expected)?, &expected["replicated_directory"]);
+    let (term, expected) = (recovery_term(expected), &expected["replicated_directory"]);
     let (dir, app) = (up.dir.path(), &expected["app"]);
     let counter = expected["counter"].as_str().context("counter")?;
     let flags = fs::read_to_string(dir.join("guard.flags"))?;
@@ -69,6 +69,7 @@ pub async fn everything_still_works(up: &Up, expected: &Value) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = ".ci/release soak"]
 async fn released_data_opens_whole_and_accepts_writes() -> Result<()> {
     let Some(archive) = crate::released("level3_data", ARCHIVE) else {
         return Ok(());
@@ -79,6 +80,7 @@ async fn released_data_opens_whole_and_accepts_writes() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = ".ci/release soak"]
 async fn released_backup_restores() -> Result<()> {
     let Some(archive) = crate::released("level3_backup", ARCHIVE) else {
         return Ok(());
@@ -95,6 +97,7 @@ pub async fn restore_with_new_revisions(archive: &Path) -> Result<(Up, Value)> {
     let mut terms = list(&status, "log_terms")?.iter();
     let recovery = terms.find(|term| term["recovered"][0].is_number());
     let term = number(&recovery.with_context(|| status.to_string())?["term"])?;
+    expected["recovery_term"] = term.into();
     expected["kv"]["revision"] = (term << 40).to_string().into();
     expected["kv"]["kvs_at_400"] = Value::Null;
     Ok((up, expected))

@@ -1,7 +1,7 @@
 //! What release 0.4.0 added to a data directory: volumes with their buckets, snapshots and saved copies, and scheduled
-//! backups. The directories of release 0.5.0 have the same contents in its formats.
+//! backups. The directories of later releases have the same contents in their formats.
 
-use super::level2::{recovery_term, succeeds, synod};
+use super::level2::{after_cold_start, recovery_term, succeeds, synod};
 use super::level3::{
     everything_still_works, receipts_and_signed_read_verify, restore_with_new_revisions,
 };
@@ -15,7 +15,12 @@ use std::path::{Path, PathBuf};
 use synod_chain::Wallet;
 use tokio::process::Command;
 
-const ARCHIVES: [&str; 2] = ["data-7e883dd.tar.gz", "data-7a88980.tar.gz"];
+const LEVEL_6_ARCHIVE: &str = "data-fade8d6.tar.gz";
+const ARCHIVES: [&str; 3] = [
+    "data-7e883dd.tar.gz",
+    "data-7a88980.tar.gz",
+    LEVEL_6_ARCHIVE,
+];
 /// Guard's exit code when it has printed a line for the owner to sign.
 const NEEDS_APPROVAL: i32 = 121;
 
@@ -179,7 +184,7 @@ pub async fn scheduled_backup_verifies(up: &Up, expected: &Value) -> Result<()> 
 }
 
 async fn bucket_directory_opens(up: &Up, expected: &Value) -> Result<()> {
-    let (term, expected) = (recovery_term(expected)?, &expected["bucket_directory"]);
+    let (term, expected) = (recovery_term(expected), &expected["bucket_directory"]);
     let (counter, bucket) = (text(&expected["counter"])?, text(&expected["bucket"])?);
     let volume = Volume::new(
         up,
@@ -212,10 +217,14 @@ fn archives(test: &str) -> impl Iterator<Item = PathBuf> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = ".ci/release soak"]
 async fn released_data_opens_whole_and_accepts_writes() -> Result<()> {
     for archive in archives("level4_data") {
         let _turn = turn().await;
-        let (up, expected) = open(&archive).await?;
+        let (up, mut expected) = open(&archive).await?;
+        if archive.ends_with(LEVEL_6_ARCHIVE) {
+            expected = after_cold_start(&up, &expected).await?;
+        }
         everything_still_works(&up, &expected).await?;
         bucket_directory_opens(&up, &expected).await?;
     }

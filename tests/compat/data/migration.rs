@@ -82,11 +82,11 @@ fn is_traced(up: &Up, event: &str) -> bool {
     trace.is_ok_and(|it| it.contains(event))
 }
 
-/// Fails until the node is at the required level, and has a snapshot only in today's format.
+/// Fails until the node has reached the required level, and has a snapshot only in today's format.
 async fn is_converted(up: &Up, node: u16) -> Result<()> {
     let status = up.status(node).await?;
     ensure!(
-        status["feature_level"] == FeatureLevel::REQUIRED.get(),
+        status["feature_level"].as_u64() >= Some(FeatureLevel::REQUIRED.get().into()),
         "{status}"
     );
     let log = up.dir.path().join(format!("node{node}/log"));
