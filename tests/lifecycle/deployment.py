@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any
 
 from harness.clusters import check_tolerance
-from harness.tools import OWNER_KEY, SYNOD, Json, request, run, toml, until
+from harness.tools import OWNER_KEY, Json, request, run, toml, until
 
 FILES = Path("deploy")
 # For each step of `synod deploy`. Several clusters of debug builds can share two cores.
@@ -33,13 +33,9 @@ class Deployment:
         self.file: Json = tomllib.loads(Path("deploy.toml").read_text())
         self.file["backup"] = SCHEDULE
         self.file["node"] = {str(it): {"host": str(it)} for it in HOSTS[:voters]}
-        if binary != SYNOD:
-            # As in that release's files for real providers.
-            self.file["options"] = {"anchor-reserve": True}
-        else:
-            # This is how `synod deploy --init` sets up a cluster at a real provider.
-            self.synod("deploy", "--init", "dstack", "real.toml")
-            self.file["options"] = tomllib.loads(Path("real.toml").read_text())["options"]
+        # This is how `synod deploy --init` sets up a cluster at a real provider.
+        self.synod("deploy", "--init", "dstack", "real.toml")
+        self.file["options"] = tomllib.loads(Path("real.toml").read_text())["options"]
         self.tokens = len(self.nodes)
         # The host that has been unused for longest comes first, so that the clients' first addresses stay dead.
         self.free_hosts = [str(it) for it in HOSTS[self.tokens :]]

@@ -32,7 +32,7 @@ class Guestbook(Workload):
         self._active, self._has_bucket = 0, has_bucket
         # Guard's own options, which change only with the image.
         APPROVAL.touch()
-        # The options of a file that release 0.5.0 has generated.
+        # The options of a generated compose file.
         self._options = [f"--max-cold-starts={self._image.cold_starts}", "--resume-after-cold-start"]
         self._options += [f"--owner={OWNER}", f"--approval-file={APPROVAL}"]
         if self._has_bucket:

@@ -26,7 +26,7 @@ def order(text: str) -> list[str]:
 def passes(seed: int, arguments: argparse.Namespace) -> bool:
     folder = Path(tempfile.mkdtemp(prefix=f"synod-lifecycle-{seed}-"))
     is_released = bool(arguments.released) and seed == arguments.seeds[0]
-    voters = operations.first_voters(seed, is_released)
+    voters = operations.first_voters(seed)
     names = arguments.order or operations.random_order(seed, arguments.operations, voters)
     flags = [f"--seeds={seed}", f"--order={','.join(names)}"]
     if is_released:
@@ -44,7 +44,7 @@ def main() -> int:
     parser.add_argument("--seeds", type=seeds, help="such as 7 or 1-10 (default: a new one, or 1 with --order)")
     parser.add_argument("--operations", type=int, default=20, help="for each seed")
     parser.add_argument("--order", type=order, help=f"in place of a random one: {','.join(operations.ALL)}")
-    parser.add_argument("--released", type=Path, help="the binary of 0.5.0, on which the first seed starts")
+    parser.add_argument("--released", type=Path, help="the last release's binary, on which the first seed starts")
     parser.add_argument("--jobs", type=int, default=4, help="how many seeds run at once")
     parser.add_argument("--inside", action="store_true", help=argparse.SUPPRESS)
     arguments = parser.parse_args()

@@ -394,9 +394,7 @@ TABLE = [
 ALL = {it.run.__name__: it for it in TABLE}
 
 
-def first_voters(seed: int, is_released: bool) -> int:
-    if is_released:
-        return 3
+def first_voters(seed: int) -> int:
     return 5 if seed % 3 == 0 else 4
 
 

@@ -1,10 +1,9 @@
-"""The steps of docs/cluster/upgrade.md, from a cluster and applications of release 0.5.0 to this build."""
+"""The steps of docs/cluster/upgrade.md, from a cluster and applications of the last release to this build."""
 
-import re
 from random import Random
 
 import operations
-from harness.tools import SYNOD, until
+from harness.tools import SYNOD
 from operations import Operation
 from world import EVERYONE, GUESTS, World
 
@@ -17,17 +16,8 @@ def upgrade_nodes(world: World, rng: Random) -> None:
     token = deployment.token()
     operations.upgrade(world, rng)
     changes = [it for it in deployment.plan.splitlines() if it.startswith("changes")]
-    for name in ("image", "anchor-pause", "anchor-reserve"):
-        assert any(name in it for it in changes), f"the plan does not name {name} among {changes}"
+    assert any("image" in it for it in changes), f"the plan does not name the image among {changes}"
     assert deployment.token() == token, "the API token has changed"
-
-
-def raise_level(world: World, _: Random) -> None:
-    """With the command that `synod deploy` offers."""
-    deployment = world.deployment
-    (command,) = re.findall(r"run: synod (upgrade --raise 6 .*)", deployment.deploy("--yes"))
-    deployment.synod(*command.split(), "--yes")
-    until("level 6", lambda: {it["feature_level"] for it in deployment.statuses().values()} == {6})
 
 
 def rebuild_applications(world: World, _: Random) -> None:
@@ -40,7 +30,6 @@ def rebuild_applications(world: World, _: Random) -> None:
 
 STEPS = [
     Operation(upgrade_nodes),
-    Operation(raise_level),
     Operation(rebuild_applications, interrupts=GUESTS),
     # It replaces the released simulator.
     Operation(operations.full_restart, interrupts=EVERYONE),

@@ -19,7 +19,7 @@ def play(seed: int, order: list[str], released_binary: Path | None) -> None:
     assert os.getpid() == 1, "the test needs namespaces of its own. Start it with tests/lifecycle/run"
     run("ip", "link", "set", "lo", "up")
     notes.install_docker()
-    voters = operations.first_voters(seed, bool(released_binary))
+    voters = operations.first_voters(seed)
     world = World(Deployment(released_binary or SYNOD, voters), has_bucket=seed % 2 == 1)
     world.check(f"seed {seed}, start")
     say(f"ok      seed {seed}, start with {voters} voters")

@@ -124,7 +124,7 @@ async fn take_down(world: &mut World, load: &Load, id: u64) -> Result<()> {
     load.progresses(world).await
 }
 
-/// `.ci/full upgrade` names the binary of release 0.5.0 in `SYNOD_RELEASED`. Otherwise this build imitates an old one.
+/// `.ci/release upgrade` names the last release's binary in `SYNOD_RELEASED`. Otherwise this build imitates an old one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn three_nodes_roll_forward_under_load() -> Result<()> {
     let _turn = turn().await;
@@ -169,20 +169,13 @@ async fn roll_to_another_compose_hash() -> Result<()> {
 fn start_program(world: &mut World, id: u64, program: &str) -> Result<()> {
     let mut command = Command::new(program);
     command.args(&world.node(id).args).env_clear();
-    // Each release runs with the timing of its own compose file.
-    command.args(match program == SYNOD {
-        true => &[
-            "--heartbeat-interval=0.1",
-            "--heartbeat-timeout=0.4",
-            "--election-timeout=0.5",
-            "--fast-elections",
-        ][..],
-        false => &[
-            "--heartbeat-interval=1",
-            "--heartbeat-timeout=3",
-            "--election-timeout=2",
-        ],
-    });
+    // This is the timing of a deployment's compose file.
+    command.args([
+        "--heartbeat-interval=0.1",
+        "--heartbeat-timeout=0.4",
+        "--election-timeout=0.5",
+        "--fast-elections",
+    ]);
     world.start_as(id, command)
 }
 
@@ -279,89 +272,9 @@ async fn roll_from_release(released: String) -> Result<()> {
         start_damaged_if(id != 1, &mut world, id, program).await?;
         trade(&world, id, &format!("step {step}")).await?;
         add_key(&world, id, step).await?;
-        if id == 2 {
-            ensure!(next(&world, 2, &["restart"]).await?["node"] == 3);
-        }
     }
-    raise(&world, 1).await?;
     ensure!(trade(&world, 1, "first").await? == first);
     ensure!(world.get(1, "/trades").await?["total_trades"] == rolls.len() + 1);
     add_key(&world, 1, rolls.len()).await?;
-    take_down(&mut world, &load, 2).await?;
-    refuses_the_migrated_directory(&mut world, &released).await?;
     load.finish(&world).await
-}
-
-/// The release must also leave the directory of node 2 intact.
-async fn refuses_the_migrated_directory(world: &mut World, released: &str) -> Result<()> {
-    start_program(world, 2, released)?;
-    let ended = async || world.ended(2)?.context("it is still running");
-    ensure!(
-        !eventually(WITHIN, "the release stops", ended)
-            .await?
-            .success()
-    );
-    let log = std::fs::read_to_string(&world.node(2).log)?;
-    let last = log.lines().last().unwrap_or_default();
-    ensure!(
-        last.contains("feature level") && !last.contains("damaged"),
-        "{last}"
-    );
-    world.kill(2)?;
-    world.start(2)?;
-    world.all_speak(WITHIN).await
-}
-
-/// With `--max-feature-level`, the release reports what release 0.4.0 would.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = ".ci/release upgrade"]
-async fn an_older_voter_is_named_and_the_level_rises_once_it_is_gone() -> Result<()> {
-    let (_turn, released) = (turn().await, std::env::var("SYNOD_RELEASED")?);
-    let mut world = World::new(3).await?;
-    for id in 1..=3 {
-        world.nodes[id as usize - 1]
-            .args
-            .push("--max-feature-level=4".to_owned());
-        start_program(&mut world, id, &released)?;
-        world.adopt(id).await?;
-    }
-    world.all_speak(WITHIN).await?;
-    ensure!(world.add(1).await? == 1);
-
-    // First the leader is an older node, and then node 3 takes over.
-    for id in [2, 3] {
-        world.stop(id, WITHIN).await?;
-        world.nodes[id as usize - 1].args.pop();
-        start_program(&mut world, id, SYNOD)?;
-        world.all_speak(WITHIN).await?;
-        let named = eventually(WITHIN, "the older voter is named", async || {
-            let status = world.status(id).await?;
-            let named = status["conditions"]
-                .to_string()
-                .contains("node 1 cannot follow");
-            ensure!(
-                named && (id == 2 || status["is_leader"] == true),
-                "{status}"
-            );
-            ensure!(status["feature_level"] == 4, "{status}");
-            Ok(())
-        });
-        named.await.with_context(|| world.logs())?;
-        let url = |route| format!("http://127.0.0.1:{}/{route}", world.node(id).http);
-        for request in [
-            client().get(url("readyz")),
-            client().get(url("counter")),
-            client().post(url("increment?forward=true")),
-            client().post(url("v3/kv/put")).body(r#"{"key":"YQ=="}"#),
-        ] {
-            let response = request.send().await?;
-            ensure!(response.status() == 503, "{response:?}");
-        }
-    }
-
-    world.kill(1)?;
-    world.all_count(1, WITHIN).await?;
-    ensure!(world.status(3).await?["feature_level"] == 5);
-    ensure!(world.add(2).await? == 2);
-    Ok(())
 }

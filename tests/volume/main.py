@@ -3,7 +3,6 @@
 import argparse
 import os
 import re
-import sys
 import time
 from collections.abc import Callable
 from unittest.mock import patch
@@ -109,11 +108,7 @@ if arguments.full:
     quota += [supervision.a_program_runs_although_the_quota_has_no_room_for_a_lease]
     count += run_together("quota", quota, SYNOD_KV_APP_QUOTA=str(journeys.QUOTA_MIB))
     count += sum(run_together("rollbacks", [test]) for test in rollbacks.ALL)
-    if "SYNOD_RELEASED" in os.environ:
-        with patch.dict(os.environ, QUOTAS):
-            count += run_each("migration", migration.TESTS)
-    else:
-        print("SKIPPED migration: SYNOD_RELEASED does not name the program of release 0.5.0", file=sys.stderr)
+    count += run_each("migration", migration.TESTS)
     bucket = [*guide.TESTS, *damage.TESTS, *stalls.TESTS, *owner.TESTS, *recoveries.TESTS, *gate.TESTS, *backlogs.TESTS]
     bucket += housekeeping.TESTS
     count += run_each("bucket", [*bucket, held_output_survives_faults, pgbench_survives_faults])

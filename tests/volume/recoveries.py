@@ -1,4 +1,4 @@
-"""Recovery from a restored backup and from the loss of the cluster, and the upgrade of a volume from release 0.4.0."""
+"""Recovery from a restored backup and from the loss of the cluster, and the upgrade of guard from the last release."""
 
 import os
 import shutil
@@ -123,7 +123,7 @@ def guards_of_the_last_release_share_a_volume_and_replace_each_other() -> None:
         return
     with lab() as new:
         old = shallow_copy(new)
-        old.machines = new.machines.released(os.environ["SYNOD_RELEASED"])
+        old.machines = new.machines.running(os.environ["SYNOD_RELEASED"])
         holder = old.mount(*EAGER)
         old.store(holder, "old", contents("old"))
         for name, it in (("new", new), ("back", old)):

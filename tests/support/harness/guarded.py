@@ -109,13 +109,6 @@ class Machines:
         other.launcher = launcher
         return other
 
-    def released(self, binary: object) -> "Machines":
-        """The same machines with release 0.5.0, which needs `--replicate` and does not know `any`."""
-        other = self.running(binary)
-        at = self.flags.index("--max-cold-starts")
-        other.flags = [*self.flags[:at], *self.flags[at + 2 :], "--replicate"]
-        return other
-
     def through(self, ports: Iterable[int]) -> "Machines":
         """The same machines, which reach the nodes at these ports."""
         other = shallow_copy(self)
