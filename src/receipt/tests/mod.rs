@@ -291,7 +291,18 @@ fn edits(value: &Value) -> Vec<(String, Value)> {
 }
 
 #[test]
+fn changing_removing_or_adding_sampled_fields_is_rejected() {
+    check_edits(11);
+}
+
+#[test]
+#[ignore = ".ci/search"]
 fn changing_removing_or_adding_any_field_is_rejected() {
+    check_edits(1);
+}
+
+/// Applies one edit in every `stride` to a valid receipt, each on its own.
+fn check_edits(stride: usize) {
     let cluster = Cluster::default();
     let verifier = cluster.verifier();
     let passes = |json: &Value| {
@@ -303,7 +314,7 @@ fn changing_removing_or_adding_any_field_is_rejected() {
     assert!(passes(&json));
     let edits = edits(&json);
     assert!(edits.len() > 500, "{}", edits.len());
-    for (how, edited) in edits {
+    for (how, edited) in edits.into_iter().step_by(stride) {
         assert!(!passes(&edited), "{how} was accepted");
     }
     for list in ["/evidence", "/proof/signed/signatures"] {

@@ -3,17 +3,21 @@
 use super::{DAY, Receipts as _, refusal};
 use crate::{CLOCK_SKEW_S, DEVELOPMENT_CHAIN, Releases, Verifier};
 use dstack_simulator::World;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use synod_attest::date::utc;
 use synod_attest::{ClientPolicy, NodePolicy, Own, Policy};
 use synod_testing::signers::{Cluster, NOW, document};
+
+fn world(version: &str) -> Arc<World> {
+    let world = World::new(&[1; 32], format!(r#"{{"name":"{version}"}}"#), None).unwrap();
+    Arc::new(world.with_separate_processors())
+}
 
 /// A cluster whose three voters run these versions, each on its own processor.
 fn running(versions: [&str; 3]) -> Cluster {
     let mut cluster = Cluster::default();
     for (token, version) in (1..).zip(versions) {
-        let world = World::new(&[1; 32], format!(r#"{{"name":"{version}"}}"#), None).unwrap();
-        cluster.world = Arc::new(world.with_separate_processors());
+        cluster.world = world(version);
         cluster.documents[usize::from(token) - 1] =
             document(&cluster.world, DEVELOPMENT_CHAIN, token, token);
     }
@@ -21,15 +25,15 @@ fn running(versions: [&str; 3]) -> Cluster {
 }
 
 fn own(version: &str) -> Own {
-    Own::of(&running([version; 3]).documents[0].evidence()).unwrap()
+    Own::of(&document(&world(version), DEVELOPMENT_CHAIN, 1, 1).evidence()).unwrap()
 }
 
 fn processor(instance: u8) -> String {
-    hex::encode(running([""; 3]).world.ppid_hash(&[instance; 32]))
+    hex::encode(world("").ppid_hash(&[instance; 32]))
 }
 
 fn table(version: &str, from: u64, until: Option<u64>) -> String {
-    let (own, world) = (own(version), running([version; 3]).world);
+    let (own, world) = (own(version), world(version));
     format!(
         "[[release]]\nfrom = '{}'\nuntil = '{}'\ncompose_hashes = ['{}']\nos_image_hashes = ['{}']\napp_ids = ['{}']\n\
          key_providers = ['{}']\nppid_hashes = {:?}\nsigner_quorum = 2\ninsecure_simulator_root = '{}'\n",
@@ -46,7 +50,9 @@ fn table(version: &str, from: u64, until: Option<u64>) -> String {
 
 /// An upgrade from "old" to "new" that took an hour, and ended at `NOW`.
 fn upgraded() -> String {
-    table("old", NOW - 9 * DAY, Some(NOW)) + &table("new", NOW - 3_600, None)
+    static TEXT: LazyLock<String> =
+        LazyLock::new(|| table("old", NOW - 9 * DAY, Some(NOW)) + &table("new", NOW - 3_600, None));
+    TEXT.clone()
 }
 
 fn refused(text: &str, versions: [&str; 3], time_s: u64) -> Option<&'static str> {
