@@ -232,9 +232,26 @@ proptest! {
             assert_eq!(Kv::decode(&copy.encode()).unwrap().hash(0), copy.hash(0));
         }
     }
+}
 
-    #[test]
-    fn replicas_agree_with_the_model_and_with_each_other(steps in vec(step(), 1..90)) {
+#[test]
+fn replicas_agree_with_the_model_and_with_each_other() {
+    check_replicas(32);
+}
+
+#[test]
+#[ignore = ".ci/search"]
+fn replicas_agree_with_the_model_in_many_cases() {
+    check_replicas(1_024);
+}
+
+fn check_replicas(cases: u32) {
+    let config = ProptestConfig {
+        cases,
+        failure_persistence: None,
+        ..ProptestConfig::default()
+    };
+    proptest!(config, |(steps in vec(step(), 1..90))| {
         let (mut model, mut replicas) = (Model::new(), [Kv::default(), Kv::default()]);
         for (step, now_ms) in steps.iter().zip((0..).step_by(400)) {
             take(step, now_ms, &mut model, &mut replicas);
@@ -244,5 +261,5 @@ proptest! {
             assert_eq!(original.used_bytes(), restored.used_bytes());
             assert_eq!(original.hash(0), restored.hash(0));
         }
-    }
+    });
 }
