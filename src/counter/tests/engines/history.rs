@@ -66,6 +66,7 @@ async fn history(log: &Replica) -> Vec<TradeRecord> {
 }
 
 #[test]
+#[ignore = ".ci/search"]
 fn the_history_survives_the_migration_and_reaches_a_new_member() {
     in_virtual_time(async {
         let mut world = World::new_at(synod_log::FeatureLevel::V1).await;
