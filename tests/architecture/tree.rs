@@ -4,6 +4,7 @@ use serde_json::Value;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::LazyLock;
 
 pub fn root() -> PathBuf {
     PathBuf::from(
@@ -18,6 +19,11 @@ pub fn read(path: &str) -> String {
 
 /// Every text file that is committed or would be; without git, every file outside the folders of outputs.
 pub fn files() -> Vec<(String, String)> {
+    static FILES: LazyLock<Vec<(String, String)>> = LazyLock::new(read_files);
+    FILES.clone()
+}
+
+fn read_files() -> Vec<(String, String)> {
     let listed = Command::new("git")
         .args([
             "ls-files",
