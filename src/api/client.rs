@@ -25,6 +25,7 @@ use reqwest::{ClientBuilder, redirect};
 use serde::de::DeserializeOwned;
 use std::net::IpAddr;
 use std::path::Path;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 use synod_chain::Roots;
@@ -37,6 +38,9 @@ const BODY_LEN_MAX: usize = 4 << 20;
 
 /// A response of any status, with its body.
 pub type Response = axum::http::Response<Vec<u8>>;
+
+/// A boxed future is compiled once, in this crate. An `async fn` is compiled in every crate that awaits it.
+type Request<'a, T> = Pin<Box<dyn Future<Output = Result<T, Error>> + Send + 'a>>;
 
 /// A client for one node. Clones share connections. It has no `Debug`, because it may hold a token.
 #[derive(Clone)]
@@ -174,21 +178,28 @@ impl Client {
 
     /// Sends a request and returns the response, whatever its status. A body over the size limit is cut off one byte
     /// after the limit, so the caller can tell.
-    pub async fn send(&self, method: Method, path: &str, body: &str) -> Result<Response, Error> {
-        let write = method != Method::GET;
-        let exchange =
-            |method| async move { self.read(self.open(method, path, body).await?).await };
-        self.choose().await?;
-        match self.limited(path, write, exchange(method.clone())).await {
-            // Only a read, or a write that was never sent, goes to another node.
-            Err(why)
-                if self.has_fallbacks()
-                    && (!write || matches!(why.kind, ErrorKind::Connect(_))) =>
-            {
-                self.timed(path, write, exchange(method)).await
+    pub fn send<'a>(
+        &'a self,
+        method: Method,
+        path: &'a str,
+        body: &'a str,
+    ) -> Request<'a, Response> {
+        Box::pin(async move {
+            let write = method != Method::GET;
+            let exchange =
+                |method| async move { self.read(self.open(method, path, body).await?).await };
+            self.choose().await?;
+            match self.limited(path, write, exchange(method.clone())).await {
+                // Only a read, or a write that was never sent, goes to another node.
+                Err(why)
+                    if self.has_fallbacks()
+                        && (!write || matches!(why.kind, ErrorKind::Connect(_))) =>
+                {
+                    self.timed(path, write, exchange(method)).await
+                }
+                result => result,
             }
-            result => result,
-        }
+        })
     }
 
     /// `GET /checkpoint` from the current node. The caller must verify the signatures.

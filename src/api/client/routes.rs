@@ -1,6 +1,6 @@
 //! The typed requests of the client.
 
-use super::{Client, Error, Method};
+use super::{Client, Error, Method, Request};
 use crate::types::{
     Acknowledgement, Admission, Balances, ClockView, Consistency, Counter, Incremented, Members,
     Peers, Session, Status, Trade, TradeEnd, TradesPage, UpgradeStatus,
@@ -25,23 +25,23 @@ pub enum Decision {
 
 impl Client {
     /// `GET /status`.
-    pub async fn status(&self) -> Result<Status, Error> {
-        self.get("/status").await
+    pub fn status(&self) -> Request<'_, Status> {
+        Box::pin(self.get("/status"))
     }
 
     /// `GET /members`.
-    pub async fn members(&self) -> Result<Members, Error> {
-        self.get("/members").await
+    pub fn members(&self) -> Request<'_, Members> {
+        Box::pin(self.get("/members"))
     }
 
     /// `GET /admission`.
-    pub async fn admission(&self) -> Result<Admission, Error> {
-        self.get("/admission").await
+    pub fn admission(&self) -> Request<'_, Admission> {
+        Box::pin(self.get("/admission"))
     }
 
     /// `GET /peers`.
-    pub async fn peers(&self) -> Result<Peers, Error> {
-        self.get("/peers").await
+    pub fn peers(&self) -> Request<'_, Peers> {
+        Box::pin(self.get("/peers"))
     }
 
     /// `GET /counter`.
@@ -131,8 +131,8 @@ impl Client {
     }
 
     /// `GET /upgrade`.
-    pub async fn upgrade_status(&self) -> Result<UpgradeStatus, Error> {
-        self.get("/upgrade").await
+    pub fn upgrade_status(&self) -> Request<'_, UpgradeStatus> {
+        Box::pin(self.get("/upgrade"))
     }
 
     /// `POST /upgrade`: raises the cluster's feature level for good. It needs the owner's signature or the control socket.

@@ -10,6 +10,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 use synod_command::output::{plain, warn};
+use synod_command::runtime::spawn;
 use synod_net::application::{self, Error, Identity, PROBE, Route, Stream};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::signal::unix::{SignalKind, signal};
@@ -105,7 +106,7 @@ async fn accept(listener: &TcpListener, proxy: &Arc<Proxy>) {
             continue;
         };
         let proxy = Arc::clone(proxy);
-        tokio::spawn(async move {
+        spawn(async move {
             // The client learns of an error by a reset.
             drop(proxy.forward(client).await);
             drop(slot);

@@ -5,6 +5,7 @@ use rustix::net::sockopt::{set_socket_keepalive, set_socket_linger};
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
+use synod_command::runtime::spawn;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, split};
 use tokio::net::{TcpStream, UnixListener, UnixStream};
 use tokio::sync::{Semaphore, SemaphorePermit};
@@ -81,7 +82,7 @@ where
             continue;
         };
         let work = serve(client);
-        tokio::spawn(async move { drop((work.await, slot)) });
+        spawn(async move { drop((work.await, slot)) });
     }
 }
 

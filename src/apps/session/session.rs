@@ -138,7 +138,9 @@ pub async fn on_thread<T: Send + 'static>(
     work: impl FnOnce() -> Result<T> + Send + 'static,
 ) -> Result<T> {
     let (sender, receiver) = oneshot::channel();
-    std::thread::Builder::new().spawn(move || drop(sender.send(work())))?;
+    // The box lets all callers share one copy of the code that starts a thread.
+    let run: Box<dyn FnOnce() + Send> = Box::new(move || drop(sender.send(work())));
+    std::thread::Builder::new().spawn(run)?;
     receiver.await?
 }
 

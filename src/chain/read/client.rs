@@ -6,6 +6,7 @@ use crate::rpc::{Endpoints, Network, Pace, RequestCount, Rpc};
 use crate::{ChainError, Roots, abi, convert};
 use alloy::primitives::{Bytes, U256};
 use alloy::sol_types::SolCall;
+use futures_util::future::BoxFuture;
 use serde_json::{Value, json};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -16,6 +17,9 @@ use synod_wire::{Address, Anchor, Ballot, BlockRef, ChainView, Hash, Incarnation
 const PAGE_LEN: u64 = 100;
 /// Most tokens that a view is made of.
 pub(crate) const TOKENS_MAX: u64 = 2_000;
+
+/// A boxed future is compiled once, in this crate. An `async fn` is compiled in every crate that awaits it.
+type Read<'a, T> = BoxFuture<'a, Result<T, ChainError>>;
 
 /// Where the contract is.
 #[derive(Clone)]
@@ -150,33 +154,37 @@ impl Chain {
     }
 
     /// The newest block that a quorum of endpoints has. It takes one request to each, or two if their heads differ.
-    pub async fn head(&self) -> Result<BlockRef, ChainError> {
-        let (endpoints, stale) = (self.endpoints(), self.inner.pace.stale);
-        let latest = |rpc| async move {
-            let head = head(rpc).await?;
-            head.fresh(rpc, stale, unix_s()).map(|()| head)
-        };
-        let number = |head: &Head| head.block().number;
-        let block = match endpoints.reached(BLOCK, latest, number).await? {
-            (_, Some(head)) => head.block(),
-            (number, None) => self.block(number).await?.ok_or_else(|| {
-                let why = format!("block {number} was reported earlier and is now missing");
-                self.rpc().unavailable(BLOCK, why)
-            })?,
-        };
-        fresh(&block, self.rpc(), stale, unix_s())?;
-        let last_head = &self.inner.last_head;
-        *last_head.lock().unwrap_or_else(PoisonError::into_inner) = block;
-        Ok(block)
+    pub fn head(&self) -> Read<'_, BlockRef> {
+        Box::pin(async move {
+            let (endpoints, stale) = (self.endpoints(), self.inner.pace.stale);
+            let latest = |rpc| async move {
+                let head = head(rpc).await?;
+                head.fresh(rpc, stale, unix_s()).map(|()| head)
+            };
+            let number = |head: &Head| head.block().number;
+            let block = match endpoints.reached(BLOCK, latest, number).await? {
+                (_, Some(head)) => head.block(),
+                (number, None) => self.block(number).await?.ok_or_else(|| {
+                    let why = format!("block {number} was reported earlier and is now missing");
+                    self.rpc().unavailable(BLOCK, why)
+                })?,
+            };
+            fresh(&block, self.rpc(), stale, unix_s())?;
+            let last_head = &self.inner.last_head;
+            *last_head.lock().unwrap_or_else(PoisonError::into_inner) = block;
+            Ok(block)
+        })
     }
 
     /// The canonical block with this number. `None` if a quorum says that it does not exist.
-    pub async fn block(&self, number: u64) -> Result<Option<BlockRef>, ChainError> {
-        let endpoints = self.endpoints();
-        // A missing block needs a quorum too, or one lagging endpoint could fake a reorganisation.
-        let ask = |rpc| block_on(rpc, number);
-        let head = endpoints.agreed(endpoints.quorum(), BLOCK, ask).await?;
-        Ok(head.as_ref().map(Head::block))
+    pub fn block(&self, number: u64) -> Read<'_, Option<BlockRef>> {
+        Box::pin(async move {
+            let endpoints = self.endpoints();
+            // A missing block needs a quorum too, or one lagging endpoint could fake a reorganisation.
+            let ask = |rpc| block_on(rpc, number);
+            let head = endpoints.agreed(endpoints.quorum(), BLOCK, ask).await?;
+            Ok(head.as_ref().map(Head::block))
+        })
     }
 
     /// The leadership and all members at the newest block.
@@ -202,13 +210,15 @@ impl Chain {
         }
     }
 
-    pub(crate) async fn view_of(&self, block: BlockRef) -> Result<ChainView, ChainError> {
-        let at = block.hash;
-        let (office, members) = tokio::try_join!(
-            self.call("office", &abi::officeCall {}, at),
-            self.all_members(at)
-        )?;
-        convert::view(block, &office, members).map_err(|why| self.nonsense("members", why))
+    pub(crate) fn view_of(&self, block: BlockRef) -> Read<'_, ChainView> {
+        Box::pin(async move {
+            let at = block.hash;
+            let (office, members) = tokio::try_join!(
+                self.call("office", &abi::officeCall {}, at),
+                self.all_members(at)
+            )?;
+            convert::view(block, &office, members).map_err(|why| self.nonsense("members", why))
+        })
     }
 
     /// Every token that was minted and not revoked.

@@ -26,6 +26,7 @@ use synod_api::client::{Client, ErrorKind};
 use synod_api::types::ProblemDetails;
 use synod_command::parse::with_scheme;
 use synod_command::progress::Progress;
+use synod_command::runtime::spawn;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, sleep_until};
 use trades::Trades;
@@ -362,7 +363,7 @@ async fn drive(plan: Plan, progress: &Progress) -> anyhow::Result<Value> {
     let clients = plan.clients;
     let load = Arc::new(Load::new(plan)?);
     let running: Vec<_> = (0..clients)
-        .map(|_| tokio::spawn(client(Arc::clone(&load))))
+        .map(|_| spawn(client(Arc::clone(&load))))
         .collect();
     tokio::select! {
         ended = ended(running) => ended?,

@@ -8,6 +8,7 @@ use std::fs::{self, Permissions};
 use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::sync::Arc;
+use synod_command::runtime::spawn;
 use tokio::net::{UnixListener, UnixStream};
 
 const SOCKET: &str = "/run/synod/engine.sock";
@@ -15,7 +16,7 @@ const SOCKET: &str = "/run/synod/engine.sock";
 pub(super) fn serve(gate: Option<Arc<Gate>>) -> io::Result<()> {
     let listener = UnixListener::bind(SOCKET)?;
     fs::set_permissions(SOCKET, Permissions::from_mode(0o600))?;
-    tokio::spawn(relay::accept_all(listener, move |client| {
+    spawn(relay::accept_all(listener, move |client| {
         let gate = gate.clone();
         async move {
             let engine = UnixStream::connect(engine::SOCKET).await?;

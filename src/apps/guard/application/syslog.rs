@@ -5,6 +5,7 @@ use crate::logs::{self, Log};
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
+use synod_command::runtime::spawn;
 use synod_compose::{Application, OwnerAccess, paths};
 use tokio::net::UnixDatagram;
 use tokio::sync::mpsc;
@@ -25,8 +26,8 @@ pub(super) fn start(application: &Application, gate: Option<Arc<Gate>>) -> io::R
         UnixDatagram::bind(paths::SYSLOG)?,
         mpsc::channel(PENDING_LINES_MAX),
     );
-    tokio::spawn(store(pending, gate));
-    tokio::spawn(async move {
+    spawn(store(pending, gate));
+    spawn(async move {
         let mut buffer = vec![0; DATAGRAM_BYTES_MAX];
         while let Ok(len) = socket.recv(&mut buffer).await {
             if let Some((service, text)) = parse(&String::from_utf8_lossy(&buffer[..len]))

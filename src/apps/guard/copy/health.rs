@@ -18,6 +18,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use synod_api::types::{CopyState, CopyStatus};
+use synod_command::runtime::spawn;
 use synod_net::application::{PortKind, SESSION, channel_binding};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -48,7 +49,7 @@ pub(super) async fn listen(
         format!("cannot listen on {address}. Choose another port with --health")
     })?;
     let address = listener.local_addr()?;
-    tokio::spawn(accept(listener, Arc::clone(status), Arc::new(sessions)));
+    spawn(accept(listener, Arc::clone(status), Arc::new(sessions)));
     Ok(address)
 }
 
@@ -68,7 +69,7 @@ async fn accept(listener: TcpListener, status: Arc<Status>, sessions: Arc<Sessio
             drop(oldest.await);
         }
         let (status, sessions) = (Arc::clone(&status), Arc::clone(&sessions));
-        open.push_back(tokio::spawn(async move {
+        open.push_back(spawn(async move {
             drop(timeout(EXCHANGE_TIMEOUT, greet(stream, &status, sessions)).await);
         }));
     }

@@ -32,6 +32,7 @@ use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
+use synod_command::runtime::spawn;
 use synod_compose::Application;
 use synod_mount::CommitOn;
 
@@ -163,7 +164,7 @@ async fn open_health(
     let address = health::listen(address, status, Sessions::new(policy, status, gate)).await?;
     tracing::info!("health and metrics are on http://{address}");
     let domain = application.and_then(gateway_domain);
-    tokio::spawn(Arc::clone(&status.control).identify(names, domain));
+    spawn(Arc::clone(&status.control).identify(names, domain));
     Ok(())
 }
 

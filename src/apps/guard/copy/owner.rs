@@ -8,6 +8,7 @@ use anyhow::{Context, Result, bail, ensure};
 use std::sync::Arc;
 use std::time::Duration;
 use synod_client::Address;
+use synod_command::runtime::spawn;
 use synod_compose::{Application, OwnerAccess, paths};
 use synod_session::opening::{Opening, Scope};
 use synod_session::{Frame, Request, Selection, Session, on_thread, read_frame, write_frame};
@@ -115,7 +116,7 @@ impl Sessions {
         };
         match admit() {
             Ok((request, slot)) => {
-                tokio::spawn(async move {
+                spawn(async move {
                     self.serve(stream, request).await;
                     drop(slot);
                 });

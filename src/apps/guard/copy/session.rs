@@ -124,13 +124,14 @@ impl Session {
     /// Like [`Self::wait_for`], but it does not count as [`Status::waiting`].
     pub(crate) fn in_background<T>(&self, work: impl Future<Output = Outcome<T>>) -> Outcome<T> {
         let work = Box::pin(work);
-        self.runtime.block_on(async {
+        let unless_stopped = async {
             tokio::select! {
                 biased;
                 _ = self.stopped() => Err(Stopped),
                 result = work => result,
             }
-        })
+        };
+        synod_command::runtime::erased(unless_stopped, |work| self.runtime.block_on(work))
     }
 
     /// Waits before a request is repeated, or gives up.

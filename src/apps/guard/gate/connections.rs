@@ -13,6 +13,7 @@ use std::io;
 use std::net::SocketAddrV4;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
+use synod_command::runtime::spawn;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
@@ -86,7 +87,7 @@ impl Connections {
                 packet.segment.to_vec(),
                 self.barrier.mark(),
             );
-            tokio::spawn(async move {
+            spawn(async move {
                 drop(this.open(flow, held, &first, mark).await);
                 this.table().remove_if(flow, |it| it == held);
                 drop(slot);

@@ -17,6 +17,7 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, chown, symli
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
+use synod_command::runtime::spawn;
 use tokio::net::{UnixListener, UnixStream};
 
 /// Names the folder to the steps between guard and the program.
@@ -74,7 +75,7 @@ impl Covers {
         fs::set_permissions(&path, real.permissions())?;
         // If this fails, only guard's own user can reach a socket that is not public.
         drop(chown(&path, Some(real.uid()), Some(real.gid())));
-        tokio::spawn(serve_agent(listener, agent.to_owned(), Arc::clone(barrier)));
+        spawn(serve_agent(listener, agent.to_owned(), Arc::clone(barrier)));
         self.add(
             GUARD,
             Path::new(&format!("/proc/{}/fd", std::process::id())),

@@ -9,6 +9,7 @@ use std::io;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
+use synod_command::runtime::spawn;
 use tokio::io::Interest;
 use tokio::net::UdpSocket;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
@@ -83,7 +84,7 @@ impl Datagrams {
             Arc::clone(&self.link),
             Arc::clone(&self.barrier),
         );
-        let (task, used_at) = (tokio::spawn(work).abort_handle(), Instant::now());
+        let (task, used_at) = (spawn(work).abort_handle(), Instant::now());
         self.flows.insert(
             flow,
             Open {

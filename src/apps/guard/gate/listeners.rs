@@ -12,6 +12,7 @@ use std::io::{self, BufRead, BufReader, Seek};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::{Arc, Once};
 use std::time::Duration;
+use synod_command::runtime::spawn;
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
@@ -151,7 +152,7 @@ async fn accept(
         };
         let (namespace, barrier) = (Arc::clone(&namespace), Arc::clone(&barrier));
         let warning = Arc::clone(&warning);
-        tokio::spawn(async move {
+        spawn(async move {
             match connect(&namespace, &barrier, inside).await {
                 Ok(program) => drop(barrier.join(client, program).await),
                 Err(why) if is_ipv6 && why.kind() == io::ErrorKind::ConnectionRefused => {

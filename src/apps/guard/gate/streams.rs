@@ -10,6 +10,7 @@ use std::pin::Pin;
 use std::process::Command;
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use synod_command::runtime::spawn;
 use tokio::io::AsyncWrite;
 use tokio::net::unix::pipe::Receiver;
 use tokio::sync::watch;
@@ -65,7 +66,7 @@ fn held_pipe(
     let ((reader, writer), barrier) = (io::pipe()?, Arc::clone(barrier));
     let from = Receiver::from_owned_fd(reader.into())?;
     let to = tokio::fs::File::from_std(File::from(to.try_clone_to_owned()?));
-    tokio::spawn(async move {
+    spawn(async move {
         drop(barrier.copy(from, Log(to)).await);
         drop(open);
     });

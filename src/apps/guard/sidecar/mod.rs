@@ -16,6 +16,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 use synod_client::{Client, Config, Credentials};
+use synod_command::runtime::spawn;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::JoinSet;
@@ -78,7 +79,7 @@ async fn serve(
         client.app().unwrap_or_default()
     ));
     let sidecar = Arc::new(Sidecar::new(client, url));
-    tokio::spawn(monitor(Arc::clone(&sidecar)));
+    spawn(monitor(Arc::clone(&sidecar)));
     loop {
         while connections.try_join_next().is_some() {}
         match listener.accept().await {

@@ -93,7 +93,7 @@ impl Mounted {
         };
         std::thread::Builder::new()
             .name(name.to_owned())
-            .spawn(run)
+            .spawn(Box::new(run) as Box<dyn FnOnce() + Send>)
             .map(drop)
     }
 }

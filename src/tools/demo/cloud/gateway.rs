@@ -6,6 +6,7 @@ use super::store::{self, Guest};
 use super::tunnel;
 use std::net::Ipv4Addr;
 use std::time::Duration;
+use synod_command::runtime::spawn;
 use tokio::net::{TcpListener, TcpStream};
 
 /// After a failed `accept`, such as for a lack of file descriptors.
@@ -15,7 +16,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 pub(super) async fn serve(listener: TcpListener, first_port: u16) {
     for turn in (0..usize::MAX).cycle() {
         match listener.accept().await {
-            Ok((client, _)) => drop(tokio::spawn(relay(client, first_port, turn))),
+            Ok((client, _)) => drop(spawn(relay(client, first_port, turn))),
             Err(_) => tokio::time::sleep(RETRY_INTERVAL).await,
         }
     }

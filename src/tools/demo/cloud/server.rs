@@ -16,6 +16,7 @@ use std::time::{Duration, Instant};
 use synod_chain::Roots;
 use synod_chain::operator::Ground;
 use synod_chain::pinned::{Entry, Pinned};
+use synod_command::runtime::spawn;
 use synod_node::RawOptions;
 use synod_wire::Hash;
 use tokio::process::Child;
@@ -60,7 +61,7 @@ pub(super) async fn serve() -> Result<()> {
     let listener = tokio::net::TcpListener::bind(("127.0.0.1", port)).await;
     let listener =
         listener.with_context(|| format!("cannot listen on port {port}. Set another `port`"))?;
-    let gateway = tokio::spawn(super::gateway::serve(listener, first.port));
+    let gateway = spawn(super::gateway::serve(listener, first.port));
     for (dir, _) in store::vms()? {
         store::save(dir.join("guest.json"), &Guest::default())?;
     }

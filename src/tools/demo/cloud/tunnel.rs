@@ -7,6 +7,7 @@ use std::io;
 use std::net::Ipv4Addr;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
+use synod_command::runtime::spawn;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 
@@ -34,7 +35,7 @@ pub(super) fn listen(socket: &Path) -> io::Result<UnixListener> {
 pub(super) async fn answer(listener: UnixListener) -> io::Result<()> {
     loop {
         let (mut caller, _) = listener.accept().await?;
-        tokio::spawn(async move {
+        spawn(async move {
             let mut server =
                 TcpStream::connect((Ipv4Addr::LOCALHOST, caller.read_u16().await?)).await?;
             server.set_nodelay(true)?;
@@ -49,7 +50,7 @@ pub(super) async fn serve_guest(folder: &str, ports: &str) -> Result<()> {
     for port in ports.split(',') {
         let port: u16 = port.parse()?;
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await?;
-        tokio::spawn(forward(listener, Path::new(folder).join(TO_HOST), port));
+        spawn(forward(listener, Path::new(folder).join(TO_HOST), port));
     }
     Ok(answer(listen(&Path::new(folder).join(TO_GUEST))?).await?)
 }
@@ -57,7 +58,7 @@ pub(super) async fn serve_guest(folder: &str, ports: &str) -> Result<()> {
 async fn forward(listener: TcpListener, socket: PathBuf, port: u16) {
     while let Ok((mut caller, _)) = listener.accept().await {
         let socket = socket.clone();
-        tokio::spawn(async move {
+        spawn(async move {
             caller.set_nodelay(true)?;
             copy_bidirectional(&mut caller, &mut connect(&socket, port).await?).await
         });

@@ -20,6 +20,7 @@ use synod_chain::anchor::{self, AnchorContract};
 use synod_chain::operator::{self, DeployParams};
 use synod_chain::{Chain, ChainError, ChainSettings, Pace, Roots, Wallet};
 use synod_command::progress::Progress;
+use synod_command::runtime::spawn;
 use synod_devchain::{DEV_ADDRESSES, DEV_CHAIN_ID, DEV_KEYS};
 use synod_wire::{Address, Token};
 use tokio::signal::unix::{SignalKind, signal};
@@ -303,7 +304,7 @@ pub(crate) fn stop_asked() -> anyhow::Result<tokio::sync::mpsc::Receiver<()>> {
     let mut int = signal(SignalKind::interrupt())?;
     let mut term = signal(SignalKind::terminate())?;
     let (sender, receiver) = tokio::sync::mpsc::channel(1);
-    tokio::spawn(async move {
+    spawn(async move {
         tokio::select! { _ = int.recv() => {}, _ = term.recv() => {} }
         // the receiver is gone only when we stop already
         let _ = sender.send(()).await;

@@ -16,6 +16,7 @@ use synod_audit::compose::application::layout::{self, INSTALLER, SOCKET};
 use synod_audit::compose::application::outer::{CACHE, NETWORK, SERVICE};
 use synod_command::files::typed_path;
 use synod_command::output;
+use synod_command::runtime::spawn;
 use synod_compose::syntax::{Mount, Source, escape};
 use synod_compose::variables::GATEWAY_DOMAIN;
 use synod_compose::{Yaml, networks, paths};
@@ -311,10 +312,10 @@ async fn relay(address: IpAddr, node: &str) -> Result<std::net::SocketAddr> {
         listener.local_addr()?,
         node.trim_start_matches("https://").to_owned(),
     );
-    tokio::spawn(async move {
+    spawn(async move {
         while let Ok((mut guard, _)) = listener.accept().await {
             let node = node.clone();
-            tokio::spawn(async move {
+            spawn(async move {
                 let mut node = TcpStream::connect(node).await?;
                 guard.set_nodelay(true)?;
                 node.set_nodelay(true)?;

@@ -13,6 +13,7 @@ use hyper_util::rt::TokioIo;
 use std::net::SocketAddr;
 use synod_api::errors::{Fault, NO_ROUTE};
 use synod_api::problem::Problem;
+use synod_command::runtime::spawn;
 use tokio::net::TcpStream;
 
 const NODE_DOWN: Fault = Fault {
@@ -81,7 +82,7 @@ async fn send(api: SocketAddr, target: Uri, mut request: Request) -> anyhow::Res
     let tcp = TokioIo::new(TcpStream::connect(api).await?);
     let (mut sender, connection) = hyper::client::conn::http1::handshake(tcp).await?;
     // This ends when the response is complete or dropped.
-    tokio::spawn(connection);
+    spawn(connection);
     Ok(sender.send_request(request).await?.map(Body::new))
 }
 

@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 use std::net::Ipv4Addr;
 use synod_api::errors::{Fault, NO_ROUTE, TOKEN_MISSING, WRONG_METHOD};
 use synod_api::problem::Problem;
+use synod_command::runtime::spawn;
 use synod_node::config::TokenHash;
 use synod_node::console;
 use tokio::net::TcpListener;
@@ -49,7 +50,7 @@ pub(crate) async fn start(plan: &Plan, lab: Lab) -> anyhow::Result<String> {
     let listener = listener.context("Cannot open a port for the web console")?;
     let url = format!("http://{}/", listener.local_addr()?);
     let router = router(lab, plan.http_token.clone());
-    tokio::spawn(synod_node::http::serve_local(listener, router));
+    spawn(synod_node::http::serve_local(listener, router));
     Ok(url)
 }
 
