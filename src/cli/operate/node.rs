@@ -15,13 +15,14 @@ use std::io::IsTerminal;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+use synod_command::runtime::spawn;
 use synod_node::datadir::CONTROL;
 use synod_node::{Config, Extension, NodeError};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
-use tracing_subscriber::{EnvFilter, Layer};
+use tracing_subscriber::{Layer, filter::Targets};
 
 /// After the second signal, or this long after the first, the process ends whatever is still running. A last anchor gets
 /// extra time.
@@ -143,9 +144,9 @@ pub(crate) fn run(args: &ArgMatches, extension: Extension) -> anyhow::Result<()>
     let (stop, stopped) = watch::channel(false);
     let (asked, stop_within) = (stopped.clone(), STOP_WITHIN + config.shutdown_delay());
     let ended = synod_command::runtime::serve(async {
-        tokio::spawn(signals(stop, stop_within));
+        spawn(signals(stop, stop_within));
         if !supervised {
-            tokio::spawn(typed(token, socket));
+            spawn(typed(token, socket));
         }
         synod_node::run_extended(config, extension, stopped).await
     })?;
@@ -210,7 +211,7 @@ fn directives(level: &str) -> String {
 
 /// Logs to stderr. With `quiet`, everything goes to `node.log` in `dir`, and only errors go to stderr.
 fn log(level: &str, json: bool, quiet: bool, dir: &Path) -> anyhow::Result<()> {
-    let filter = |level: &str| EnvFilter::try_new(directives(level));
+    let filter = |level: &str| directives(level).parse::<Targets>();
     let path = dir.join("node.log");
     let open = || {
         let file = LogFile::open(&path).and_then(log_queue::file);
