@@ -1,7 +1,7 @@
 //! The released log formats move into segments, with a kill or a power loss at each step.
 
 use super::Drive;
-use super::model::{ME, Model, fail_at_each_step, next};
+use super::model::{ME, Model, fail_at_steps, next};
 use crate::FeatureLevel;
 use crate::storage::disk::{FILE, rewrite_as_table};
 use crate::storage::folder::Folder;
@@ -45,9 +45,9 @@ async fn append(store: &LogStore, model: &mut Model) -> io::Result<()> {
     model.append(store, 1, &[5]).await
 }
 
-async fn migrates_after_any_failure(level: FeatureLevel) {
+async fn check_migration(level: FeatureLevel, stride: u64) {
     let (drive, model) = table(level).await;
-    let (steps, migrated) = fail_at_each_step((&drive, &model), append).await;
+    let (steps, migrated) = fail_at_steps(stride, (&drive, &model), append).await;
     assert!(steps > 20, "{steps} writes and syncs");
     assert_eq!(meta(&migrated, "format")[..2], [6, level.get()]);
     assert_eq!(migrated.segments().len(), 3);
@@ -56,13 +56,18 @@ async fn migrates_after_any_failure(level: FeatureLevel) {
 #[tokio::test]
 #[ignore = ".ci/search"]
 async fn format_4_migrates_after_a_failure_at_any_step() {
-    migrates_after_any_failure(FeatureLevel::V1).await;
+    check_migration(FeatureLevel::V1, 1).await;
 }
 
 #[tokio::test]
 #[ignore = ".ci/search"]
 async fn format_5_and_its_journal_migrate_after_a_failure_at_any_step() {
-    migrates_after_any_failure(FeatureLevel::V2).await;
+    check_migration(FeatureLevel::V2, 1).await;
+}
+
+#[tokio::test]
+async fn format_5_and_its_journal_migrate_after_a_failure_at_sampled_steps() {
+    check_migration(FeatureLevel::V2, 17).await;
 }
 
 #[tokio::test]

@@ -83,7 +83,18 @@ async fn is_kept(store: &LogStore, log: &Promised, when: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn acknowledged_entries_survive_a_power_failure_at_sampled_steps() {
+    check_power_failures(11).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = ".ci/search"]
 async fn acknowledged_entries_survive_a_power_failure_at_any_step() {
+    check_power_failures(1).await;
+}
+
+/// Cuts the power at one step in every `stride`.
+async fn check_power_failures(stride: usize) {
     let whole = Drive::default();
     let (store, mut log) = (whole.log(ME).unwrap(), Promised::default());
     work(&store, &mut log).await.unwrap();
@@ -91,7 +102,7 @@ async fn acknowledged_entries_survive_a_power_failure_at_any_step() {
     store.close().await;
     let steps = whole.steps();
     assert!(steps > 50, "{steps} writes and flushes");
-    for fails_at in 0..steps {
+    for fails_at in (0..steps).step_by(stride) {
         let drive = Drive::failing_at(fails_at);
         let (mut log, mut bootstrapped) = (Promised::default(), false);
         if let Ok(store) = drive.log(ME) {

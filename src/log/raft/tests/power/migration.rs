@@ -69,12 +69,24 @@ async fn live(drive: &Drive) -> Result<(), Failure> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_archive_is_complete_after_a_power_failure_at_sampled_steps_of_the_migration() {
+    check_power_failures(13).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = ".ci/search"]
 async fn the_archive_is_complete_after_a_power_failure_at_any_step_of_the_migration() {
+    check_power_failures(1).await;
+}
+
+/// Cuts the power at one step in every `stride`.
+async fn check_power_failures(stride: usize) {
     let before = &before().await;
     let whole = before.copy();
     live(&whole).await.unwrap();
     assert!(whole.steps() > 20, "{} writes and syncs", whole.steps());
-    let failures = stream::iter(0..=whole.steps()).for_each_concurrent(4, |step| async move {
+    let steps = (0..=whole.steps()).step_by(stride);
+    let failures = stream::iter(steps).for_each_concurrent(4, |step| async move {
         let drive = before.copy();
         crate::util::lock(&drive.0).left = Some(step);
         // It ends at the failure, if it gets that far.

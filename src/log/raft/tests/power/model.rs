@@ -128,9 +128,10 @@ async fn work(store: &LogStore, model: &mut Model) -> io::Result<()> {
     model.append(store, 4, &[5]).await
 }
 
-/// Opens a copy of the drive, works and closes it, with a failure at each step in turn. Returns the number of steps,
-/// and the drive of the run without a failure.
-pub(super) async fn fail_at_each_step(
+/// Opens a copy of the drive, works and closes it, with a failure at one step in every `stride`. Returns the number of
+/// points at which the power can fail, and the drive of the run without a failure.
+pub(super) async fn fail_at_steps(
+    stride: u64,
     (drive, model): (&Drive, &Model),
     work: impl AsyncFn(&LogStore, &mut Model) -> io::Result<()>,
 ) -> (u64, Drive) {
@@ -147,11 +148,12 @@ pub(super) async fn fail_at_each_step(
             Err(why) => assert!(drive.has_failed(), "{why}"),
         }
         let (has_failed, left_behind) = (drive.has_failed(), drive.copy());
+        let points = drive.steps() + 1;
         survives(&drive, &model, step).await;
         if !has_failed {
-            return (step, left_behind);
+            return (points, left_behind);
         }
-        step += 1;
+        step += stride;
     }
 }
 
@@ -188,18 +190,37 @@ pub(super) async fn running(writes: &[&[usize]]) -> (Drive, LogStore, Model) {
 }
 
 #[tokio::test]
+async fn acknowledged_entries_survive_and_truncated_ones_stay_away_at_sampled_steps() {
+    check_operations(23).await;
+}
+
+#[tokio::test]
 #[ignore = ".ci/search"]
 async fn acknowledged_entries_survive_and_truncated_ones_stay_away_at_any_step() {
+    check_operations(1).await;
+}
+
+async fn check_operations(stride: u64) {
     let empty = Drive::default();
     empty.log(ME).unwrap().close().await;
-    let (step, _) = fail_at_each_step((&empty, &Model::default()), work).await;
+    let (step, _) = fail_at_steps(stride, (&empty, &Model::default()), work).await;
     assert!(step > 50, "{step} writes and syncs");
 }
 
 #[tokio::test]
+async fn segments_survive_a_second_failure_at_sampled_steps_of_the_recovery() {
+    check_recovery(7).await;
+}
+
+#[tokio::test]
+#[ignore = ".ci/search"]
 async fn segments_survive_a_second_failure_at_any_step_of_the_recovery() {
+    check_recovery(1).await;
+}
+
+async fn check_recovery(stride: u64) {
     let (crashed, _store, model) = running(&[&[5], &[5], &[5]]).await;
-    let failures = fail_at_each_step((&crashed, &model), async |store, model| {
+    let failures = fail_at_steps(stride, (&crashed, &model), async |store, model| {
         model.append(store, 2, &[5]).await?;
         model.append(store, 2, &[5]).await
     });
@@ -208,7 +229,17 @@ async fn segments_survive_a_second_failure_at_any_step_of_the_recovery() {
 }
 
 #[tokio::test]
+async fn an_erasure_leaves_no_purged_or_truncated_entry_and_loses_no_other_at_sampled_steps() {
+    check_erasure(11).await;
+}
+
+#[tokio::test]
+#[ignore = ".ci/search"]
 async fn an_erasure_leaves_no_purged_or_truncated_entry_and_loses_no_other_at_any_step() {
+    check_erasure(1).await;
+}
+
+async fn check_erasure(stride: u64) {
     let (drive, store, mut model) = running(&[&[5_000, 5], &[5, 900]]).await;
     model.truncate_after(&store, 2).await.unwrap();
     model.purge(&store, 0).await.unwrap();
@@ -219,7 +250,7 @@ async fn an_erasure_leaves_no_purged_or_truncated_entry_and_loses_no_other_at_an
             .count()
     };
     assert_eq!(with_long_entries(&drive), 2);
-    let failures = fail_at_each_step((&drive, &model), async |store, model| {
+    let failures = fail_at_steps(stride, (&drive, &model), async |store, model| {
         store.rewrite().await?;
         model.append(store, 2, &[5]).await
     });

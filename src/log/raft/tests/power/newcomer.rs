@@ -11,8 +11,6 @@ use synod_wire::Token;
 const NEWCOMER: u64 = 4;
 /// Increments with a snapshot among them.
 const OLD: u64 = 200;
-/// The most failure points that are tried. If there are more steps, they are sampled.
-const LIVES_MAX: u64 = 60;
 /// The number of clusters that run concurrently.
 const AT_ONCE: usize = 4;
 
@@ -105,9 +103,20 @@ async fn fails_at(step: u64, world: &mut World, value: u64) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_snapshot_install_is_atomic_under_power_failure() {
+    check_power_failures(8).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = ".ci/search"]
+async fn a_snapshot_install_is_atomic_under_many_power_failures() {
+    check_power_failures(60).await;
+}
+
+/// Cuts the power at up to `failures_max` evenly spaced steps of the install.
+async fn check_power_failures(failures_max: u64) {
     let (first, last) = steps().await;
     assert!(last > first + 20, "{first} to {last}");
-    let stride = (last - first).div_ceil(LIVES_MAX);
+    let stride = (last - first).div_ceil(failures_max);
     println!("steps {first} to {last}, each {stride}.");
     let stride = usize::try_from(stride).unwrap();
     let clusters = stream::iter(0..AT_ONCE).for_each_concurrent(AT_ONCE, |cluster| async move {

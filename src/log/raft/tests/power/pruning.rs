@@ -45,11 +45,22 @@ fn run(leaves: &Leaves, snapshot: &mut u64) -> io::Result<()> {
 }
 
 #[test]
+fn pruning_and_backfill_survive_a_power_loss_at_sampled_steps() {
+    check_power_failures(7);
+}
+
+#[test]
+#[ignore = ".ci/search"]
 fn pruning_and_backfill_survive_a_power_loss_at_every_step() {
+    check_power_failures(1);
+}
+
+/// Cuts the power at one step in every `stride`.
+fn check_power_failures(stride: usize) {
     let whole = Drive::default();
     run(&open(&whole), &mut 0).unwrap();
     assert!(whole.steps() > 50);
-    for step in 0..whole.steps() {
+    for step in (0..whole.steps()).step_by(stride) {
         let (drive, mut durable) = (Drive::failing_at(step), 0);
         run(&open(&drive), &mut durable).unwrap_err();
         for chance in 0..8 {

@@ -167,14 +167,26 @@ fn leaves_are_kept(drive: &Drive, roots: &[Hash], when: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_node_recovers_all_acknowledged_writes_after_a_power_failure_at_sampled_steps() {
+    check_power_failures(11).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = ".ci/search"]
 async fn a_node_recovers_all_acknowledged_writes_after_a_power_failure_at_any_step() {
+    check_power_failures(1).await;
+}
+
+/// Cuts the power at one step in every `stride`.
+async fn check_power_failures(stride: usize) {
     let whole = Drive::default();
     let (told, done) = live(&whole).await.unwrap();
     let steps = whole.steps();
     assert_eq!(done, Ok(()));
     assert!(steps > 50, "{steps} writes and flushes");
     goes_on(&whole.after_the_failure(0), told, "at the end").await;
-    let dying = stream::iter(0..steps).for_each_concurrent(AT_ONCE, |step| async move {
+    let chosen = (0..steps).step_by(stride);
+    let dying = stream::iter(chosen).for_each_concurrent(AT_ONCE, |step| async move {
         let drive = Drive::failing_at(step);
         // A log file gets its name only when it is complete.
         if let Ok((told, _)) = live(&drive).await {

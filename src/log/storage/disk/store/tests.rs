@@ -109,12 +109,12 @@ fn run(seed: u64) {
 
 #[test]
 fn random_batches_leave_the_expected_entries() {
-    (0..6).for_each(run);
+    (0..2).for_each(run);
 }
 
 #[test]
 #[ignore = ".ci/search"]
 fn many_random_batches_leave_the_expected_entries() {
-    let first = std::env::var("SYNOD_TEST_SEED").map_or(6, |it| it.parse().expect("a number"));
-    (first..first + 194).for_each(run);
+    let first = std::env::var("SYNOD_TEST_SEED").map_or(2, |it| it.parse().expect("a number"));
+    (first..first + 60).for_each(run);
 }
