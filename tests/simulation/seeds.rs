@@ -11,7 +11,9 @@ use std::time::{Duration, Instant};
 use synod_etcd::Retention;
 use synod_wire::Address;
 
+/// How long new faults begin, in the search and in the default run.
 const FAULTS_MS: u64 = 50_000;
+const SHORT_FAULTS_MS: u64 = 5_000;
 
 fn config() -> Config {
     Config {
@@ -151,6 +153,13 @@ pub fn selected() -> std::ops::Range<u64> {
 
 #[test]
 fn random_faults_violate_no_property() {
+    // The default run then has seed 2, which is the cheapest of the first four.
+    search(|seed| run(seed + 1, SHORT_FAULTS_MS, &[]));
+}
+
+#[test]
+#[ignore = ".ci/search"]
+fn random_faults_in_a_long_run_violate_no_property() {
     search(|seed| run(seed, FAULTS_MS, &[]));
 }
 

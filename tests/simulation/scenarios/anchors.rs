@@ -50,6 +50,7 @@ fn disks_below_the_anchor_need_owners_and_the_recovery_is_anchored_at_once() {
 }
 
 #[test]
+#[ignore = ".ci/search"]
 fn dropped_anchors_pause_writes_until_one_is_mined() {
     let config = Config {
         anchor_interval_ms: Some(5_000),
@@ -119,7 +120,6 @@ fn requested_anchors_are_sent_at_once_within_their_limits() {
 }
 
 #[test]
-#[ignore = ".ci/search"]
 fn a_clean_shutdown_of_all_nodes_anchors_the_last_write() {
     for config in [Config::deployed(), Config::shipped()] {
         passes(hourly(config), async |world| {

@@ -202,6 +202,7 @@ fn a_leader_of_four_that_signs_two_histories_is_replaced_and_its_victim_rebuilds
 }
 
 #[test]
+#[ignore = ".ci/search"]
 fn a_leader_that_tries_to_stop_its_followers_is_replaced() {
     passes(Config::local(), async |world| {
         let liar = Liar::compromise(world, world.leader());
@@ -216,6 +217,7 @@ fn a_leader_that_tries_to_stop_its_followers_is_replaced() {
 }
 
 #[test]
+#[ignore = ".ci/search"]
 fn a_follower_can_neither_frame_nor_depose_nor_stop_the_leader() {
     passes(Config::local(), async |world| {
         let (liar, term) = (
@@ -301,6 +303,7 @@ fn a_proof_binds_a_liar_that_registers_again_before_it_arrives() {
 }
 
 #[test]
+#[ignore = ".ci/search"]
 fn signatures_from_before_and_after_a_rollback_frame_nobody() {
     passes(four(), async |world| {
         let liar = Liar::compromise(world, world.leader());
@@ -383,6 +386,7 @@ async fn until_acquitted(world: &World, liar: &Liar, misled: Token, accused: Tok
 }
 
 #[test]
+#[ignore = ".ci/search"]
 fn a_false_view_and_a_liar_frame_a_node_only_at_the_misled_voter_and_only_while_it_is_misled() {
     passes(four(), async |world| {
         let (liar, misled, accused) = frame_through_an_endpoint(world).await;

@@ -68,6 +68,7 @@ fn shipped() -> Config {
 
 /// The leader's new registration leaves one term vacant. It is still the previous leader, and it votes.
 #[test]
+#[ignore = ".ci/search"]
 fn the_leader_and_one_follower_of_three_go_on_without_confirmations() {
     passes(shipped(), async |world| {
         let (nodes, term) = (world.by_role(), world.chain.view().term);
@@ -81,6 +82,7 @@ fn the_leader_and_one_follower_of_three_go_on_without_confirmations() {
 }
 
 #[test]
+#[ignore = ".ci/search"]
 fn the_first_node_back_leads_with_the_promises_of_expired_voters_and_seats_them_later() {
     passes(Config::deployed(), async |world| {
         let nodes = world.by_role();
@@ -95,6 +97,7 @@ fn the_first_node_back_leads_with_the_promises_of_expired_voters_and_seats_them_
 }
 
 #[test]
+#[ignore = ".ci/search"]
 fn the_first_node_back_does_not_unseat_a_majority_that_follows_its_leader() {
     passes(Config::deployed(), async |world| {
         let nodes = world.by_role();
@@ -113,6 +116,7 @@ fn the_first_node_back_does_not_unseat_a_majority_that_follows_its_leader() {
 }
 
 #[test]
+#[ignore = ".ci/search"]
 fn a_process_that_displaces_its_clone_does_not_vote_without_the_clones_writes() {
     passes(Config::deployed(), async |world| {
         let nodes = world.by_role();

@@ -119,6 +119,7 @@ fn a_follower_stops_only_once_the_new_leader_could_serve_it_again() {
 
 /// Node 2's last heartbeat predates the entry that began the term, so it seems to be behind node 1.
 #[test]
+#[ignore = ".ci/search"]
 fn the_highest_id_wins_right_after_a_forced_election() {
     passes(Config::deployed(), async |world| {
         let (term, leader) = (world.chain.view().term, world.replica(Token(3)).unwrap());
@@ -155,6 +156,7 @@ fn a_rolling_restart_fails_no_request() {
 
 /// The old leader is still waiting to tell the removed node, and must not append that node's removal afterwards.
 #[test]
+#[ignore = ".ci/search"]
 fn a_hand_over_right_after_a_removal_elects_the_successor() {
     passes(Config::deployed(), async |world| {
         let [leader, removed, successor] = world.by_role().try_into().unwrap();

@@ -60,6 +60,7 @@ fn history_stays_until_writes_need_its_space() {
 }
 
 #[test]
+#[ignore = ".ci/search"]
 fn a_defragmentation_purges_the_log_of_every_running_node() {
     passes(Config::deployed(), async |world| {
         let [leader, follower, dead] = world.by_role().try_into().unwrap();
@@ -147,6 +148,7 @@ fn an_erasure_keeps_the_entries_until_a_majority_has_signed_its_snapshot() {
 }
 
 #[test]
+#[ignore = ".ci/search"]
 fn a_large_delete_returns_its_values_although_they_are_compacted_at_once() {
     passes(
         Config {

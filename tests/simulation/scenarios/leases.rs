@@ -61,6 +61,7 @@ fn a_clock_step_affects_neither_leases_nor_writes() {
 }
 
 #[test]
+#[ignore = ".ci/search"]
 fn keep_alives_write_nothing() {
     passes(Config::deployed(), async |world| {
         let id = Client::anywhere().grant(0, 3).await.unwrap();
@@ -139,6 +140,7 @@ fn a_keep_alive_follows_a_new_leader_at_once() {
 }
 
 #[test]
+#[ignore = ".ci/search"]
 fn a_keep_alive_does_not_wait_behind_bulk_writes() {
     passes(
         Config {
@@ -164,6 +166,7 @@ fn a_keep_alive_does_not_wait_behind_bulk_writes() {
 }
 
 #[test]
+#[ignore = ".ci/search"]
 fn a_reused_id_starts_a_new_lease() {
     passes(Config::deployed(), async |world| {
         let client = Client::anywhere();
@@ -207,6 +210,7 @@ fn leases_are_held_and_end_across_an_upgrade() {
 }
 
 #[test]
+#[ignore = ".ci/search"]
 fn a_keep_alive_that_waits_for_an_election_counts() {
     passes(Config::deployed(), async |world| {
         let client = Client::at(world.by_role()[1]);
@@ -223,6 +227,7 @@ fn a_keep_alive_that_waits_for_an_election_counts() {
 }
 
 #[test]
+#[ignore = ".ci/search"]
 fn a_lease_keeps_its_age_over_a_fast_election() {
     passes(Config::shipped(), async |world| {
         world.until_window_opens().await;

@@ -31,6 +31,7 @@ fn follower_and_rest(world: &World) -> (Token, [Token; 2]) {
 }
 
 #[test]
+#[ignore = ".ci/search"]
 fn the_third_node_keeps_committing_after_two_are_removed_at_once() {
     for stays in [0, 1] {
         passes(founders(3), async move |world| {
@@ -48,6 +49,7 @@ fn the_third_node_keeps_committing_after_two_are_removed_at_once() {
 }
 
 #[test]
+#[ignore = ".ci/search"]
 fn a_leader_that_is_unaware_of_its_removal_does_not_block_a_successor() {
     passes(founders(3), async |world| {
         let (stays, removed) = follower_and_rest(world);
@@ -78,6 +80,7 @@ fn one_of_two_leaves_and_the_other_keeps_committing() {
 }
 
 #[test]
+#[ignore = ".ci/search"]
 fn a_follower_confirms_a_membership_that_it_missed_at_its_block() {
     passes(founders(2), async |world| {
         let follower = world.process(world.by_role()[1]);

@@ -78,6 +78,7 @@ async fn delete_all_in_a_transaction() -> i64 {
 }
 
 #[test]
+#[ignore = ".ci/search"]
 fn a_burst_stops_at_a_followers_capacity_and_puts_resume_after_deletes() {
     for (app, len) in KEYSPACES.into_iter().zip([8, 1_000]) {
         passes(
@@ -159,6 +160,7 @@ fn a_node_opens_more_data_than_its_capacity_and_a_client_can_compact_it() {
 }
 
 #[test]
+#[ignore = ".ci/search"]
 fn a_put_that_keeps_its_value_costs_that_value() {
     passes(Config::local(), async |world| {
         let client = Client::at(shrink_follower(world, CAPACITY_BYTES).await);

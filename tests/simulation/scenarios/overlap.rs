@@ -24,6 +24,7 @@ async fn verify_without_recovery(world: &World) {
 }
 
 #[test]
+#[ignore = ".ci/search"]
 fn a_follower_without_the_chain_does_not_stop_a_new_leader() {
     passes(Config::shipped(), async |world| {
         world.until_window_opens().await;
@@ -46,6 +47,7 @@ fn a_follower_without_the_chain_does_not_stop_a_new_leader() {
 }
 
 #[test]
+#[ignore = ".ci/search"]
 fn an_owners_vote_binds_while_the_recording_is_deferred() {
     passes(Config::shipped(), async |world| {
         world.until_window_opens().await;

@@ -19,6 +19,7 @@ async fn until_replaced(world: &World, old: Token) {
 
 /// The old leader sees the registration, and writes a membership that nobody receives.
 #[test]
+#[ignore = ".ci/search"]
 fn a_member_joins_while_the_leader_is_cut_off() {
     passes(Config::deployed(), async |world| {
         let (old, new) = (world.leader(), world.join());
@@ -71,7 +72,6 @@ fn a_leader_that_only_sends_or_only_receives_is_replaced() {
 
 /// The requests that arrived during the pause are the first thing that it sees, and the history checks their answers.
 #[test]
-#[ignore = ".ci/search"]
 fn a_paused_leader_answers_nothing_from_its_old_state() {
     passes(Config::deployed(), async |world| {
         let (old, process) = (world.leader(), world.process(world.leader()));

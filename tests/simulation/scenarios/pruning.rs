@@ -145,6 +145,7 @@ async fn signs_again(world: &World, node: Token, size: u64) {
 }
 
 #[test]
+#[ignore = ".ci/search"]
 fn a_long_absent_voter_signs_again_although_another_is_down() {
     passes(strict(), async |world| {
         let nodes: [Token; 4] = world.by_role().try_into().unwrap();

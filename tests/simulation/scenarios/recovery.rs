@@ -66,6 +66,7 @@ async fn records_a_cold_start(world: &World, reorganise: impl FnOnce()) {
 }
 
 #[test]
+#[ignore = ".ci/search"]
 fn a_cold_start_is_recorded_although_the_chain_repeats_the_last_election() {
     passes(Config::deployed(), async |world| {
         power_cycle(world, &world.tokens(), 0).await;
@@ -74,6 +75,7 @@ fn a_cold_start_is_recorded_although_the_chain_repeats_the_last_election() {
 }
 
 #[test]
+#[ignore = ".ci/search"]
 fn a_cold_start_is_recorded_although_the_chain_repeats_the_winners_incarnation() {
     passes(Config::deployed(), async |world| {
         let before = world.chain.view();
@@ -83,6 +85,7 @@ fn a_cold_start_is_recorded_although_the_chain_repeats_the_winners_incarnation()
 }
 
 #[test]
+#[ignore = ".ci/search"]
 fn a_cold_start_is_recorded_although_the_chain_has_lost_the_first_election() {
     for (keeps_registrations, cycles) in [(true, 0), (false, 0), (true, 2)] {
         passes(Config::deployed(), async move |world| {
@@ -100,6 +103,7 @@ fn a_cold_start_is_recorded_although_the_chain_has_lost_the_first_election() {
 }
 
 #[test]
+#[ignore = ".ci/search"]
 fn a_leader_stays_on_a_chain_whose_contracts_see_higher_block_numbers() {
     passes(Config::deployed(), async |world| {
         world.chain.mine_now().parent_blocks_ahead = 1_000_000;
@@ -150,6 +154,7 @@ fn a_dead_members_signature_lets_a_returning_node_install_a_snapshot() {
 }
 
 #[test]
+#[ignore = ".ci/search"]
 fn a_sole_voter_with_a_slow_disk_needs_one_election_after_a_restart() {
     for latency_ms in [50, 400] {
         let config = Config {
@@ -185,7 +190,6 @@ fn an_owners_consent_lets_a_lagging_node_install_a_snapshot_in_a_cold_start() {
 }
 
 #[test]
-#[ignore = ".ci/search"]
 fn a_stale_disk_and_a_lagging_node_wait_for_the_node_that_has_the_writes() {
     passes(Config::deployed(), async |world| {
         let [leader, stale, lagging] = world.by_role().try_into().unwrap();

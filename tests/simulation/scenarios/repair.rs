@@ -67,6 +67,7 @@ async fn damage_what_a_follower_needs(world: &World) -> [Token; 3] {
 }
 
 #[test]
+#[ignore = ".ci/search"]
 fn a_leader_that_cannot_read_an_entry_for_a_restarted_follower_hands_over_and_then_repairs_itself()
 {
     passes(Config::shipped(), async |world| {

@@ -8,6 +8,7 @@ use crate::world::{Config, World, simulate};
 use synod_wire::Token;
 
 #[test]
+#[ignore = ".ci/search"]
 fn an_idle_leader_sends_one_raft_heartbeat_with_each_of_its_own() {
     passes(Config::shipped(), async |world| {
         sleep_ms(1_000).await;
@@ -109,6 +110,7 @@ async fn isolate_during_an_election(world: &World) -> Token {
 }
 
 #[test]
+#[ignore = ".ci/search"]
 fn a_voter_that_lacks_the_term_mark_replaces_one_that_lacks_the_chain() {
     let config = Config {
         nodes: 5,
@@ -127,6 +129,7 @@ fn a_voter_that_lacks_the_term_mark_replaces_one_that_lacks_the_chain() {
 }
 
 #[test]
+#[ignore = ".ci/search"]
 fn a_voter_that_lacks_the_term_mark_replaces_one_with_a_stale_disk() {
     let config = Config {
         nodes: 4,

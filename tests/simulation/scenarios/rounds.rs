@@ -29,6 +29,7 @@ async fn until_recorded(world: &World, leader: u64) {
 }
 
 #[test]
+#[ignore = ".ci/search"]
 fn five_voters_survive_two_leaders_without_the_chain() {
     passes(
         Config {
@@ -161,6 +162,7 @@ fn both_followers_can_restart_together() {
 
 /// Node 2 asks for a cold start's ballots, and the leader then resumes. Its recording has the same term.
 #[test]
+#[ignore = ".ci/search"]
 fn an_abandoned_cold_start_does_not_stall_a_later_recording() {
     let config = Config {
         confirmations: 6,
@@ -183,6 +185,7 @@ fn an_abandoned_cold_start_does_not_stall_a_later_recording() {
 /// Node 2 leads a round, and asks for a cold start's ballots while node 1 is paused. It is recorded in that term once
 /// node 1 is back. The restarted node 3 has signed no such ballot, and so gives no Raft vote.
 #[test]
+#[ignore = ".ci/search"]
 fn a_recording_after_a_failed_cold_start_needs_no_vote_of_a_recovering_node() {
     let config = Config {
         confirmations: 6,

@@ -64,6 +64,7 @@ fn three_logs_with_overlapping_gaps_repair_each_other_at_a_cold_start() {
 
 /// Only replay reads the entry, because a start verifies just the newest segments.
 #[test]
+#[ignore = ".ci/search"]
 fn damage_that_replay_finds_is_repaired_by_the_next_start() {
     passes(Config::shipped(), async |world| {
         let (base, node) = (write_and_rest(world).await, Token(1));
@@ -84,6 +85,7 @@ fn damage_that_replay_finds_is_repaired_by_the_next_start() {
 
 /// The power fails before the manifests list the entry, and the only good copy starts last.
 #[test]
+#[ignore = ".ci/search"]
 fn a_wrong_bit_in_the_last_write_of_two_disks_is_repaired() {
     passes(Config::shipped(), async |world| {
         let base = write_and_rest(world).await + 20;
@@ -103,6 +105,7 @@ fn a_wrong_bit_in_the_last_write_of_two_disks_is_repaired() {
 }
 
 #[test]
+#[ignore = ".ci/search"]
 fn a_leader_of_five_with_two_dead_fetches_the_entry_that_a_follower_needs() {
     passes(
         Config {
