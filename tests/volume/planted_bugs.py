@@ -35,6 +35,8 @@ static PLANTED: std::sync::LazyLock<Option<usize>> =
     std::sync::LazyLock::new(|| std::env::var("PLANTED_BUG").ok()?.parse().ok());
 """
 SHORT_SEARCH = "faults_and_recoveries"
+# Some bugs need far more seeds than the long tests run by default.
+LONG_SEEDS = 512
 
 
 class Bug(NamedTuple):
@@ -265,7 +267,7 @@ def build(workspace: Path) -> str:
 
 def failure(command: list[str], bug: int | None) -> str | None:
     """Returns the last seed and the message if a test fails."""
-    variables = {**os.environ, "PLANTED_BUG": str(bug)}
+    variables = {**os.environ, "PLANTED_BUG": str(bug), "SYNOD_SEEDS": str(LONG_SEEDS)}
     result = subprocess.run(command, env=variables, check=False, capture_output=True, text=True)
     if result.returncode == 0:
         return None
