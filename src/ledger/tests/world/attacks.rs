@@ -393,21 +393,8 @@ fn the_counterparty_of_an_equivocated_offer_learns_that_it_will_not_settle() {
     assert_eq!(again.iter().filter(outdone).count(), 0, "once");
 }
 
-#[test]
-fn excess_offers_of_one_member_do_not_crowd_out_others() {
-    let settings = Settings::default();
-    let limits = settings.open_per_author_max + settings.held_per_author_max;
-    check_flood(limits as u64 + 50);
-}
-
-#[test]
-#[ignore = ".ci/search"]
-fn ten_thousand_offers_of_one_member_do_not_crowd_out_others() {
-    check_flood(10_000);
-}
-
 /// Node 3 exceeds the limit on open offers, and none is decided. Node 1 still gets its answer.
-fn check_flood(offers: u64) {
+pub(crate) fn check_flood(offers: u64) {
     let mut two = Node::new(2, 3);
     for sequence in 1..=offers {
         two.hear(10, &request(sequence, 2, 1, SOON, &[]));

@@ -331,3 +331,16 @@ fn idle_ledger_sends_nothing_and_changes_nothing() {
     assert_eq!((clocks(&world), world.trace.len()), (before, reported));
     assert!(world.due.is_empty());
 }
+
+#[test]
+fn excess_offers_of_one_member_do_not_crowd_out_others() {
+    let settings = Settings::default();
+    let limits = settings.open_per_author_max + settings.held_per_author_max;
+    crate::attacks::check_flood(limits as u64 + 50);
+}
+
+#[test]
+#[ignore = ".ci/search"]
+fn ten_thousand_offers_of_one_member_do_not_crowd_out_others() {
+    crate::attacks::check_flood(10_000);
+}
