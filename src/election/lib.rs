@@ -357,7 +357,7 @@ impl Cluster {
             }
             Message::BallotRefused { term, reason, .. } => {
                 if let Some(tally) = candidate.tally() {
-                    tally.on_refusal(view, term, reason, out);
+                    tally.on_refusal(cx, from, term, reason, out);
                 }
             }
             Message::CallElection { term } => {

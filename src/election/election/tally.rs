@@ -12,7 +12,8 @@ use synod_wire::{Ballot, Certificate, Term, Token, ballot::SignedBallot};
 
 /// Missing ballots are requested this often, because frames get lost.
 const RETRY_MS: u64 = 150;
-/// They are requested again this soon if the leader's port is closed and a voter has not noticed yet.
+/// They are requested again this soon if the leader's port is closed and a voter has not noticed yet, or if the leader
+/// has paused its writes for this node.
 const FAST_RETRY_MS: u64 = 40;
 
 pub(crate) type Vote = (Ballot, SignedBallot, Voice);
@@ -26,6 +27,8 @@ pub(crate) struct Tally {
     votes: Votes,
     cold: Cold,
     request_due: u64,
+    /// The leader has refused its ballot for another reason than this node's log.
+    leader_abstains: bool,
 }
 
 impl Tally {
@@ -52,6 +55,7 @@ impl Tally {
             votes: [(me.token, voice)].into(),
             cold,
             request_due: view.now,
+            leader_abstains: false,
         })
     }
 
@@ -128,18 +132,34 @@ impl Tally {
 
     pub(crate) fn on_refusal(
         &mut self,
-        view: &View,
+        cx: Context,
+        from: Token,
         term: Term,
         reason: BallotRefusal,
         out: &mut Outbox,
     ) {
+        let view = cx.view;
         if self.ballot.term == term {
             let is_down = |leader| view.peers.detector.is_refused(leader);
-            if reason == BallotRefusal::LeaderLives && view.contract_leader().is_some_and(is_down) {
+            let is_awaited = self.awaited_leader(cx) == Some(from);
+            if is_awaited
+                || reason == BallotRefusal::LeaderLives
+                    && view.contract_leader().is_some_and(is_down)
+            {
                 self.request_due = self.request_due.min(view.now + FAST_RETRY_MS);
             }
+            self.leader_abstains |= is_awaited && reason != BallotRefusal::Behind;
             out.read_chain_if(voter::views_differ(reason));
         }
+    }
+
+    /// The leader that has named this node as its successor, until it answers. Its ballot shows that this node has its
+    /// whole log. Without that, its last entries could reach only the other signers, which would then refuse their Raft
+    /// votes. A leader that cannot sign at all, for example without the chain, must not block the transfer.
+    fn awaited_leader(&self, cx: Context) -> Option<Token> {
+        let waits = cx.is_successor() && !cx.leader_gone() && !self.leader_abstains;
+        let leader = cx.view.leader().filter(|_| waits)?;
+        (cx.view.may_elect(leader) && !self.has_vote_of(leader)).then_some(leader)
     }
 
     /// Returns the certificate if the votes suffice, and records what its winner will need.
@@ -153,6 +173,7 @@ impl Tally {
         let suffice = cx.view.is_contract_quorum(self.signatures.len())
             && (!winner.must_rule_out_loss(cx, ballot.term) || resumes(cx) || meets_tolerance)
             && cx.recovery.anchor.allows(is_waived)
+            && self.awaited_leader(cx).is_none()
             && pre_vote::could_win_raft_vote(cx, votes);
         if !suffice {
             return None;

@@ -5,8 +5,8 @@ use super::{Context, forecast::Forecast};
 use crate::view::{View, majority};
 use synod_wire::{LogPosition, Term, Token};
 
-/// A cold start also begins after this many winners in a row have failed to lead. The node that Raft could follow is
-/// then recovering, or has no seat yet.
+/// A cold start also begins if this many terms in a row have ended before their winner could lead, and the present one
+/// fails too. The node that Raft could follow is then recovering, or has no seat yet.
 const FAILED_TERMS: u32 = 4;
 
 #[derive(Default)]
