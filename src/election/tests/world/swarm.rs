@@ -5,15 +5,18 @@
 use crate::engine::{Body, Entry};
 use crate::seeds::{Run, TROUBLE_MS, TROUBLES_MAX, report_bug, shifted};
 use crate::story::history;
-use crate::world::{Bugs, STEP_MS, pair};
+use crate::world::{Bugs, STEP_MS, World, pair};
 use synod_election::{Event, RollbackTolerance};
 use synod_wire::Token;
 
 /// The number within which each bug is found.
 const SEEDS: u64 = 40;
-/// The time after the faults end within which all nodes follow a leader and a write commits. A signer of a lost
-/// election waits for 16 s, and entries from a wrong clock cost one more election.
-const WELL_MS: u64 = 30_000;
+/// `PROMISE_SLACK_MS` in `election/voter.rs`.
+const PROMISE_SLACK_MS: u64 = 1_000;
+/// `STALLED_MAX_MS` in `leadership/check_quorum.rs`.
+const STALLED_MAX_MS: u64 = 4_000;
+/// `FAILED_TERMS` in `recovery/cold_start.rs`.
+const FAILED_TERMS: u64 = 4;
 /// How long a plot waits for its moment.
 const REST_MS: u64 = 8_000;
 /// Wall-clock offsets. Most exceed the skew that other nodes tolerate.
@@ -225,7 +228,8 @@ impl Swarm {
         let world = &mut self.run.world;
         let (since, before) = (world.now, world.writes);
         let is_new = |entry: &Entry| matches!(entry.body, Body::Write(id) if id > before);
-        while world.now < since + WELL_MS {
+        let deadline = since + recovery_max_ms(world);
+        while world.now < deadline {
             world.advance(50);
             world.write();
             if world.is_settled() && world.judge.truth.iter().rev().any(is_new) {
@@ -238,6 +242,22 @@ impl Swarm {
     fn is_bad(&self) -> bool {
         let judge = &self.run.world.judge;
         self.well_after.is_none() || !judge.violations.is_empty() || !judge.outvoted.is_empty()
+    }
+}
+
+/// The time after the faults end within which all nodes follow a leader and a write commits.
+fn recovery_max_ms(world: &World) -> u64 {
+    let settings = &world.settings;
+    // A leader whose appends are rejected holds on, lets the others stand first, and then collects its own ballots.
+    let turn_ms = 2 * settings.ok_wait_ms + settings.gather_ms;
+    let failed_term_ms = settings.fail_ms + STALLED_MAX_MS + turn_ms + settings.gather_ms;
+    if world.has_future_entry() {
+        // The node with those entries has the longest log, so it may win each election until a cold start. The present
+        // term fails, then those that are counted, and then the one in which the cold start begins.
+        (1 + FAILED_TERMS + 1) * failed_term_ms + settings.cold_start_wait_ms + settings.gather_ms
+    } else {
+        // A signer of a lost election rejects appends until its ballot expires, which can cost a term.
+        settings.ballot_ttl_s * 1_000 + PROMISE_SLACK_MS + failed_term_ms
     }
 }
 
@@ -279,6 +299,19 @@ fn the_whole_swarm_keeps_every_invariant() {
 #[test]
 fn a_promise_holds_for_a_candidate_that_has_just_returned() {
     survive(37..38);
+}
+
+/// The leader's last entry reaches a follower that has already signed for the successor, and the successor only later.
+#[test]
+fn a_successor_gets_the_leaders_last_entry_before_it_is_elected() {
+    survive(4021..4022);
+}
+
+/// Of four nodes one is recovering, and the leader's last entries are dated 90 s ahead. It wins one term after another,
+/// until the followers' clocks are within 60 s of them.
+#[test]
+fn a_leader_whose_entries_are_dated_ahead_leads_once_time_has_caught_up() {
+    survive(3034..3035);
 }
 
 /// Of four nodes one is muted, and one has entries dated two hours ahead. The other two need one of them.
