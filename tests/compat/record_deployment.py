@@ -90,7 +90,7 @@ def provider(program: Path, target: Path, name: str) -> None:
 
 
 def protect(program: Path, target: Path) -> None:
-    """Protects one service with guard, one with the sidecar, and two whole applications. `command` has the arguments."""
+    """Protects a service with guard, one with the sidecar, and two whole applications. `command` has the arguments."""
     shutil.copytree(ROOT / "examples/deployment", target / "protect/deployment", dirs_exist_ok=True)
     write_files(target / "protect/files")
     for name, text, flags in [

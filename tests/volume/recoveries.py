@@ -123,7 +123,7 @@ def guards_of_the_last_release_share_a_volume_and_replace_each_other() -> None:
         return
     with lab() as new:
         old = shallow_copy(new)
-        old.machines = new.machines.running(os.environ["SYNOD_RELEASED"])
+        old.machines = new.machines.released(os.environ["SYNOD_RELEASED"])
         holder = old.mount(*EAGER)
         old.store(holder, "old", contents("old"))
         for name, it in (("new", new), ("back", old)):

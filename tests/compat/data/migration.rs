@@ -171,6 +171,7 @@ fn has_strace(test: &str) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = ".ci/release upgrade"]
 async fn the_oldest_sample_is_converted_after_a_kill() -> Result<()> {
     if has_strace("a kill during the conversion") {
         let _turn = turn().await;

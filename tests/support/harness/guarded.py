@@ -109,6 +109,10 @@ class Machines:
         other.launcher = launcher
         return other
 
+    def released(self, binary: object) -> "Machines":
+        """The same machines with the last release, which takes the same options."""
+        return self.running(binary)
+
     def through(self, ports: Iterable[int]) -> "Machines":
         """The same machines, which reach the nodes at these ports."""
         other = shallow_copy(self)
