@@ -1,5 +1,6 @@
 //! Tests of a socket's permissions, connection limit, timeouts and limit on large bodies.
 
+use crate::clock::skip_most_of_the_idle_timeout;
 use dstack_simulator::{InstanceConfig, Running, World, WorldSpec, serve};
 use std::{
     io,
@@ -9,12 +10,12 @@ use std::{
         Arc,
         atomic::{AtomicBool, Ordering},
     },
-    time::{Duration, Instant},
+    time::Duration,
 };
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::UnixStream,
-    time::timeout,
+    time::{Instant, timeout},
 };
 
 /// The simulator's documented connection limit.
@@ -80,6 +81,7 @@ async fn idle_connection_is_closed_with_or_without_an_earlier_request() {
     let mut asked = connect(&running).await;
     ask(&mut asked).await;
     assert!(answer(&mut asked).await > 0);
+    tokio::spawn(skip_most_of_the_idle_timeout());
     for silent in [&mut asked, &mut mute] {
         assert_eq!(answer(silent).await, 0);
         assert!(begun.elapsed() >= IDLE, "{:?}", begun.elapsed());
@@ -98,6 +100,7 @@ async fn clients_that_never_read_are_disconnected() {
             while stream.write_all(request).await.is_ok() {}
         });
     }
+    tokio::spawn(skip_most_of_the_idle_timeout());
     let mut waiting = connect(&running).await;
     ask(&mut waiting).await;
     assert!(answer(&mut waiting).await > 0);

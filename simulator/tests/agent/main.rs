@@ -5,6 +5,7 @@
 mod agent_over_a_socket;
 mod api_v1;
 mod certificate;
+mod clock;
 mod collateral;
 mod dstack_0_6;
 mod edges;

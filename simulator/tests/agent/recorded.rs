@@ -315,7 +315,11 @@ async fn raw_exchanges_match_the_recordings() {
     let recorded = cases::json(vectors.join("http_edge.json"));
     let all = recorded["cases"].as_array().unwrap();
     let version = b"GET /Version HTTP/1.1\r\nHost: x\r\n\r\n";
-    let (idle, silent) = tokio::join!(closes(&fixture, version), closes(&fixture, b""));
+    let (idle, silent, ()) = tokio::join!(
+        closes(&fixture, version),
+        closes(&fixture, b""),
+        crate::clock::skip_most_of_the_idle_timeout()
+    );
     let (mut matched, mut different) = (0, Vec::new());
     for case in all {
         let name = text(&case["name"]);
