@@ -18,7 +18,9 @@ use synod_etcd::Retention;
 use synod_kv::{Kv, Namespaces};
 use synod_log::{FeatureLevel, PendingRepair, SigningRule, StateMachine as _};
 use synod_wire::{Address, Incarnation, Token};
+use tracing_subscriber::filter::Targets;
 use tracing_subscriber::fmt::format::Writer;
+use tracing_subscriber::layer::SubscriberExt as _;
 
 /// A cluster without faults has to recover within this time. Candidates back off after failed elections.
 const RECOVERY_MS: u64 = 180_000;
@@ -182,11 +184,11 @@ pub fn simulate_bootstrap(
 ) -> Outcome {
     let _log = std::env::var("SIMULATION_LOG").map(|filter| {
         let time: fn(&mut Writer) -> std::fmt::Result = |out| write!(out, "{:7}", now_ms());
-        let lines = tracing_subscriber::fmt()
-            .with_env_filter(filter)
+        let filter: Targets = filter.parse().expect("SIMULATION_LOG is a log filter");
+        let lines = tracing_subscriber::fmt::layer()
             .with_timer(time)
             .with_ansi(false);
-        tracing::subscriber::set_default(lines.finish())
+        tracing::subscriber::set_default(tracing_subscriber::registry().with(lines).with(filter))
     });
     let (elapsed_ms, trace) = scheduler::run(seed, async move {
         let config = config();
