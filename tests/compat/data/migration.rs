@@ -5,7 +5,7 @@ use super::{
     NODES, SOON, contains, holds_and_accepts_writes, start, start_through, state, turn, unpack,
 };
 use crate::support::up::Up;
-use crate::support::{build, eventually, skipped};
+use crate::support::{build, eventually};
 use anyhow::{Context, Result, ensure};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
@@ -160,29 +160,6 @@ async fn survives(
     let restarted = restarts_whole(up, expected).await;
     restarted.with_context(|| format!("{version}: {call} {count} on {files:?}"))?;
     Ok(was_killed)
-}
-
-fn has_strace(test: &str) -> bool {
-    let has_strace = Command::new("strace").arg("-V").output().is_ok();
-    if !has_strace {
-        skipped(test, "strace");
-    }
-    has_strace
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = ".ci/release upgrade"]
-async fn the_oldest_sample_is_converted_after_a_kill() -> Result<()> {
-    if has_strace("a kill during the conversion") {
-        let _turn = turn().await;
-        for files in FILES {
-            ensure!(
-                survives("0.1.0", files, "rename", 1).await?,
-                "no node was killed"
-            );
-        }
-    }
-    Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -25,7 +25,6 @@ fn mislead(world: &World, node: Token) {
 }
 
 #[test]
-#[ignore = ".ci/search"]
 fn a_node_that_registers_in_a_false_term_names_the_cause_and_registers_again() {
     passes(shipped(), async |world| {
         let (node, term) = (Token(1), world.chain.view().term);

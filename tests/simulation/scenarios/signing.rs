@@ -44,7 +44,6 @@ async fn until_signed(world: &World, node: Token) -> u64 {
 }
 
 #[test]
-#[ignore = ".ci/search"]
 fn a_restart_beside_a_dead_voter_of_four_counts_a_cold_start_and_anchors_it() {
     passes(strict(4), async |world| {
         let [leader, dead, restarted, _] = world.by_role().try_into().unwrap();
