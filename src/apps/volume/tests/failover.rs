@@ -9,6 +9,7 @@ mod copy;
 mod store;
 mod world;
 
+use crate::world::Events;
 use crate::{SEEDS_MAX, long_seeds, run_seeds};
 use std::ops::Range;
 use world::{Plant, World};
@@ -31,6 +32,13 @@ fn search(seeds: Range<u64>, plant: Option<Plant>) {
 #[test]
 fn faults_keep_the_invariants() {
     search(0..4, None);
+}
+
+#[test]
+fn a_blocked_copy_exits_once_a_later_run_has_its_writes() {
+    let mut events = Events::new();
+    World::new(473_604_319, None).run(&mut events);
+    assert!(events.contains_key("superseded while blocked"));
 }
 
 #[test]

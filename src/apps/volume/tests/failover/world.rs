@@ -383,12 +383,15 @@ impl World {
                 }
                 let signs = is_last && (is_calm || self.rng.random_bool(0.05));
                 let host = TestHost::new(&disk, |_| signs.then(|| (0, self.rng.random())));
-                let resolved = mounted.stall.resolve(&host, writer, &*volume);
-                assert!(
-                    matches!(resolved, Ok(()) | Err(Failure::Unsigned)),
-                    "{resolved:?}"
-                );
-                return Ok(false);
+                return match mounted.stall.resolve(&host, writer, &*volume) {
+                    Ok(()) | Err(Failure::Unsigned) => Ok(false),
+                    // The comparison has found all of this copy's writes in a later run.
+                    Err(Failure::Engine(Error::Superseded)) => {
+                        assert!(!is_last, "the newest data is stopped");
+                        Err("superseded while blocked")
+                    }
+                    Err(why) => panic!("{why:?}"),
+                };
             }
             Err(why) => panic!("{why}"),
         }
