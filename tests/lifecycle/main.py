@@ -24,7 +24,8 @@ def order(text: str) -> list[str]:
 
 
 def passes(seed: int, arguments: argparse.Namespace) -> bool:
-    folder = Path(tempfile.mkdtemp(prefix=f"synod-lifecycle-{seed}-"))
+    # The name is short, because the folder holds Unix sockets, whose paths have at most 107 bytes.
+    folder = Path(tempfile.mkdtemp(prefix="life-"))
     is_released = bool(arguments.released) and seed == arguments.seeds[0]
     voters = operations.first_voters(seed)
     names = arguments.order or operations.random_order(seed, arguments.operations, voters)
