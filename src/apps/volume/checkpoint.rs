@@ -16,6 +16,7 @@ use crate::read::Part;
 use crate::saved::Saved;
 use crate::settings::Settings;
 use crate::tree::Items;
+use crate::upgrades::{Author, UPGRADE_KEEP_S, UpgradeSnapshot};
 use bytes::Bytes;
 use std::collections::BTreeSet;
 use std::sync::OnceLock;
@@ -31,6 +32,8 @@ pub(crate) enum Purpose {
     Snapshot,
     /// A snapshot before a restore or an accepted loss. It makes no other snapshot expire.
     ExtraSnapshot,
+    /// A snapshot of what this author has written, before another version starts.
+    UpgradeSnapshot(Author),
 }
 
 pub(crate) struct Job {
@@ -325,19 +328,31 @@ impl Job {
     }
 
     fn update_snapshots(&mut self) {
-        let (manifest, retention) = (&mut self.image.manifest, &self.settings.retention);
-        if matches!(self.purpose, Purpose::Snapshot | Purpose::ExtraSnapshot) {
-            manifest.snapshots.push(Snapshot {
-                number: manifest.number,
+        let image = &mut self.image;
+        let number = image.manifest.number;
+        if !matches!(self.purpose, Purpose::Partial | Purpose::Ordinary) {
+            image.manifest.snapshots.push(Snapshot {
+                number,
                 time_s: self.now_s,
                 data_bytes: self.data_bytes,
                 ops: self.ops,
-                leaves: manifest.leaves.clone(),
+                leaves: image.manifest.leaves.clone(),
             });
         }
-        if self.purpose != Purpose::ExtraSnapshot {
-            cleaning::expire_snapshots(retention, &mut manifest.snapshots);
+        match self.purpose {
+            Purpose::Partial | Purpose::Ordinary | Purpose::Snapshot => {
+                image.expire_upgrades();
+                cleaning::expire_snapshots(&self.settings.retention, image);
+            }
+            Purpose::ExtraSnapshot => {}
+            Purpose::UpgradeSnapshot(author) => {
+                let until_s = image.catalog.clock.elapsed_s.saturating_add(UPGRADE_KEEP_S);
+                let snapshot = UpgradeSnapshot { author, until_s };
+                image.upgrades.insert(number, snapshot);
+            }
         }
+        image.hold_upgrades();
+        let manifest = &mut image.manifest;
         while !self.settings.has_bucket
             && cleaning::snapshot_bytes(manifest) > self.snapshot_budget_bytes
         {

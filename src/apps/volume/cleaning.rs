@@ -1,7 +1,7 @@
 //! Decides which packs a checkpoint copies, and which snapshots it keeps.
 
 use crate::id::PackId;
-use crate::image::{Manifest, Snapshot};
+use crate::image::{Image, Manifest, Snapshot};
 use crate::objects::OBJECT_OVERHEAD_BYTES;
 use crate::pack::{Pack, Place};
 use crate::ports::Epoch;
@@ -67,13 +67,15 @@ pub(crate) fn is_snapshot_due(
     last.is_none_or(|last| last.ops != ops && last.time_s / interval_s != now_s / interval_s)
 }
 
-/// It counts snapshots and not their age, so one jump of the clock costs one snapshot.
-pub(crate) fn expire_snapshots(retention: &Retention, snapshots: &mut Vec<Snapshot>) {
+/// It counts snapshots and not their age, so one jump of the clock costs one snapshot. Those from before an upgrade
+/// stay regardless.
+pub(crate) fn expire_snapshots(retention: &Retention, image: &mut Image) {
+    let snapshots = &mut image.manifest.snapshots;
     let days = snapshots.chunk_by(|a, b| a.time_s / DAY_S == b.time_s / DAY_S);
     let daily = days.rev().take(retention.daily).map(|day| &day[0]);
     let recent = snapshots.iter().rev().take(retention.recent);
     let kept = BTreeSet::from_iter(daily.chain(recent).map(|it| it.number));
-    snapshots.retain(|it| kept.contains(&it.number));
+    snapshots.retain(|it| kept.contains(&it.number) || image.upgrades.contains_key(&it.number));
 }
 
 /// The bytes in the cluster that only snapshots need.

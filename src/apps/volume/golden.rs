@@ -11,6 +11,7 @@ use crate::metadata::Metadata;
 use crate::note::{Head, Note, State};
 use crate::pack::{Pack, Place, Retired};
 use crate::record::{Body, Trailer};
+use crate::upgrades::{Author, UpgradeSnapshot};
 use crate::{History, Position, RetentionOptions};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -187,6 +188,7 @@ fn a_records_trailer_keeps_its_bytes() {
         },
         decisions: 11,
         accepted_losses: [pack(Place::Bucket).id].into(),
+        author: Author::Restore,
     };
     let trailer = Trailer {
         time_s: 12,
@@ -233,4 +235,12 @@ fn a_catalog_keeps_its_bytes() {
         },
     };
     assert_golden("catalog", &catalog);
+}
+
+#[test]
+fn the_snapshot_of_an_upgrade_keeps_its_bytes() {
+    let authors = [Author::Unknown, Author::Restore, Author::Version([7; 32])];
+    let snapshots = authors.map(|author| UpgradeSnapshot { author, until_s: 9 });
+    let expected = [&[0, 9, 1, 9, 2][..], &[7; 32], &[9]].concat();
+    assert_eq!(crate::image::encode(&snapshots), expected);
 }

@@ -15,6 +15,7 @@ use crate::pack::{Chunk, Pack, Place};
 use crate::ports::Bucket;
 use crate::salvage::IndexGaps;
 use crate::tree::Tree;
+use crate::upgrades::UpgradeSnapshot;
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -89,6 +90,8 @@ pub(crate) struct Image {
     pub published: Option<Published>,
     pub manifest: Manifest,
     pub catalog: Catalog,
+    /// The snapshots from before upgrades, by number.
+    pub upgrades: BTreeMap<u64, UpgradeSnapshot>,
     pub leaves: Vec<Leaf>,
 }
 
@@ -105,12 +108,16 @@ impl Image {
         };
         if !image.root.manifest.is_empty() {
             let text = image.text(&image.root.manifest, objects, bucket)?;
-            let (manifest, rest) =
+            let (manifest, mut rest) =
                 postcard::take_from_bytes(&text).map_err(|_| Error::Unreadable)?;
             image.manifest = manifest;
-            // Release 0.4.0 writes no catalog.
+            // Release 0.4.0 writes no catalog, and those up to 0.6.0 list no upgrades.
             if !rest.is_empty() {
-                image.catalog = postcard::from_bytes(rest).map_err(|_| Error::Unreadable)?;
+                (image.catalog, rest) =
+                    postcard::take_from_bytes(rest).map_err(|_| Error::Unreadable)?;
+            }
+            if !rest.is_empty() {
+                image.upgrades = postcard::from_bytes(rest).map_err(|_| Error::Unreadable)?;
             }
         }
         Ok(image)
@@ -224,7 +231,7 @@ impl Image {
     }
 
     pub(crate) fn encode_manifest(&self) -> Vec<u8> {
-        encode(&(&self.manifest, &self.catalog))
+        encode(&(&self.manifest, &self.catalog, &self.upgrades))
     }
 
     pub(crate) fn chunk(&self, pointer: Pointer, objects: &Objects) -> Chunk {

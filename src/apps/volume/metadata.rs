@@ -3,6 +3,7 @@
 use crate::id::{PackId, VolumeId};
 use crate::lineage::Lineage;
 use crate::settings::{ClusterId, RetentionOptions};
+use crate::upgrades::Author;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
@@ -16,6 +17,9 @@ pub(crate) struct Metadata {
     pub decisions: u64,
     /// The packs whose reads fail instead of waiting.
     pub accepted_losses: BTreeSet<PackId>,
+    /// A record stores it after its trailer. Release 0.6.0 ignores it there, and drops it with its first commit.
+    #[serde(skip)]
+    pub author: Author,
 }
 
 impl Metadata {

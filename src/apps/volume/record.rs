@@ -7,17 +7,19 @@
 //! its own key, even in two clones, so the nonce is 0.
 //!
 //! Version 2 holds a [`Body`]. Version 3 adds a [`Trailer`], and guards of release 0.4.0 refuse it before they write.
+//! The metadata's author follows the trailer, if it is known.
 
 use crate::cipher;
 use crate::error::Error;
 use crate::id::VolumeId;
-use crate::image::{Published, Root};
+use crate::image::{Published, Root, encode};
 use crate::item::Change;
 use crate::lineage::Ancestry;
 use crate::metadata::Metadata;
 use crate::note::Head;
 use crate::objects::{Objects, record_name};
 use crate::ports::{Epoch, Keys};
+use crate::upgrades::Author;
 use bytes::Bytes;
 use hkdf::Hkdf;
 use serde::{Deserialize, Serialize};
@@ -110,6 +112,10 @@ impl Body {
         let key = derive(&*keys.secret(epoch)?, &header);
         let mut record =
             postcard::to_extend(&(self, &self.trailer), header).expect("all lengths are known");
+        let author = self.trailer.metadata.as_ref().map(|it| it.author);
+        if let Some(author) = author.filter(|it| *it != Author::Unknown) {
+            record.extend(encode(&author));
+        }
         cipher::encrypt(&key, 0, &mut record, HEADER_BYTES);
         record.shrink_to_fit();
         Ok(record.into())
@@ -138,10 +144,18 @@ impl Record {
         let text = cipher::decrypt(&key, 0, rest).ok_or(Error::Unreadable)?;
         let body = match header[0] {
             VERSION_WITHOUT_TRAILER => postcard::from_bytes(&text),
-            _ => postcard::from_bytes(&text).map(|(body, trailer)| Body { trailer, ..body }),
+            _ => decode_with_trailer(&text),
         };
         body.map_err(|_| Error::Unreadable)
     }
+}
+
+fn decode_with_trailer(text: &[u8]) -> postcard::Result<Body> {
+    let ((body, mut trailer), rest): ((Body, Trailer), _) = postcard::take_from_bytes(text)?;
+    if let Some(metadata) = trailer.metadata.as_mut().filter(|_| !rest.is_empty()) {
+        metadata.author = postcard::from_bytes(rest)?;
+    }
+    Ok(Body { trailer, ..body })
 }
 
 fn header(record: &[u8]) -> Option<([u8; 32], Epoch)> {

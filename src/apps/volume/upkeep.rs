@@ -145,7 +145,7 @@ pub(crate) fn restore(
     volume.borrow_mut().show_snapshot(number, &*ports.bucket)?;
     volume.borrow_mut().forget_losses();
     volume.borrow_mut().leave_checkpoint();
-    volume.borrow_mut().note_files_of(snapshot_ops);
+    volume.borrow_mut().note_restore(snapshot_ops);
     checkpoint(volume, &ports)?;
     writer.complete(Completion::WithRoot(approval));
     // The restore's operation must arrive with its root. Before it, it would misname the files that a crash leaves.

@@ -17,6 +17,7 @@ mod recoveries;
 mod scenarios;
 mod transfers;
 mod unreadable;
+mod upgrades;
 mod versions;
 mod world;
 

@@ -5,11 +5,13 @@ use crate::checkpoint::{Checkpoint, Job, Purpose};
 use crate::cleaning;
 use crate::id::{ObjectId, PackId};
 use crate::image::Published;
+use crate::item::ROOT;
 use crate::log::Op;
 use crate::note::{State, note_of};
 use crate::objects::pack_name;
 use crate::pack::Place;
 use crate::ports::Reading;
+use crate::upgrades::Author;
 use bytes::Bytes;
 use std::collections::{BTreeSet, VecDeque};
 
@@ -44,6 +46,8 @@ pub(super) struct Checkpoints {
     pub is_forced: bool,
     pub is_requested: bool,
     wants_snapshot: bool,
+    /// The number of the snapshot for which a new version waits.
+    upgrade_snapshot: Option<u64>,
     /// The newest checkpoint's root is still to be stored in the bucket, or to be looked for there.
     is_unpublished: bool,
     checks_root: bool,
@@ -164,6 +168,32 @@ impl Volume {
         (self.settings.retention.recent > 0).then(|| self.request_snapshot())
     }
 
+    /// Returns whether the application with this compose hash may write. If another version has written last, that takes
+    /// a committed snapshot, which the first call asks for. Call it until it returns true.
+    pub fn admit_version(&mut self, compose_hash: [u8; 32]) -> bool {
+        let author = Author::Version(compose_hash);
+        if self.metadata.author == author {
+            return true;
+        }
+        if self.settings.has_bucket && self.tree.entries(ROOT).next().is_some() {
+            let asked = self.checkpoints.upgrade_snapshot;
+            let number = asked.unwrap_or_else(|| self.request_snapshot());
+            self.checkpoints.upgrade_snapshot = Some(number);
+            if !self.image.upgrades.contains_key(&number) {
+                return false;
+            }
+        }
+        // No later write is committed without this change.
+        (self.metadata.author, self.checkpoints.upgrade_snapshot) = (author, None);
+        self.commit_metadata();
+        true
+    }
+
+    /// Who wrote the files of this snapshot, if it is one from before an upgrade and its week has not passed.
+    pub fn author_before_upgrade(&self, number: u64) -> Option<Author> {
+        self.image.upgrades.get(&number).map(|it| it.author)
+    }
+
     /// Makes the next checkpoint a snapshot, and returns its number.
     pub(crate) fn request_snapshot(&mut self) -> u64 {
         self.checkpoints.wants_snapshot = true;
@@ -230,7 +260,10 @@ impl Volume {
         }
         let (space, ops) = (self.space(), self.log.last().0);
         let purpose = if std::mem::take(&mut self.checkpoints.wants_snapshot) {
-            Purpose::ExtraSnapshot
+            match self.checkpoints.upgrade_snapshot == Some(self.checkpoint_number() + 1) {
+                true => Purpose::UpgradeSnapshot(self.metadata.author),
+                false => Purpose::ExtraSnapshot,
+            }
         } else if self.is_snapshot_due() {
             Purpose::Snapshot
         } else if self.checkpoints.takes_snapshots || is_complete {

@@ -7,6 +7,7 @@ use crate::image::Snapshot;
 use crate::lineage::Ancestry;
 use crate::metadata::Metadata;
 use crate::pack::Place;
+use crate::upgrades::Author;
 
 impl Volume {
     /// Makes this copy the author of the next operations, and applies its options.
@@ -78,6 +79,12 @@ impl Volume {
         self.give_up([self.metadata.lineage.at(self.image.root.ops).version()]);
     }
 
+    /// Records that the files are those of a restored snapshot, which any version may have written.
+    pub(crate) fn note_restore(&mut self, snapshot_ops: u64) {
+        self.metadata.author = Author::Restore;
+        self.note_files_of(snapshot_ops);
+    }
+
     /// Names all needed packs as those of another volume, and forgets the rest. A checkpoint must precede any commit.
     pub(crate) fn move_to(&mut self, id: VolumeId, snapshots: Vec<Snapshot>) {
         let image = &mut self.image;
@@ -88,6 +95,11 @@ impl Volume {
                 || pack.place == Place::Cluster
                 || snapshots.iter().any(|it| it.needs(pack))
         });
+        // The new catalog's clock starts at zero.
+        let elapsed_s = image.catalog.clock.elapsed_s;
+        for upgrade in image.upgrades.values_mut() {
+            upgrade.until_s = upgrade.until_s.saturating_sub(elapsed_s);
+        }
         (image.manifest.snapshots, image.catalog, image.published) =
             (snapshots, Catalog::default(), None);
         self.metadata.accepted_losses.clear();
