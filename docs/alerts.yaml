@@ -248,6 +248,14 @@ groups:
           summary: "{{ $labels.job }}: volume {{ $labels.volume }} of {{ $labels.app }} is not served"
           description: "synod check gives its state, and each copy's /health the reason."
           runbook: docs/cluster/alerts.md#synodvolumenotserved
+      - alert: SynodVolumeJobFailed
+        expr: max by (job, app, volume) (synod_volume_condition{code="volume_job_failed"}) == 1
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.job }}: a job of {{ $labels.app }} has not succeeded, and is not repeated"
+          description: "If the job is safe to repeat, run synod app retry NAME SERVICE."
+          runbook: docs/cluster/alerts.md#synodvolumejobfailed
       - alert: SynodVolumeBucketStuck
         expr: max by (job, app, volume) (synod_volume_condition{code="volume_bucket_stuck"}) == 1
         for: 1m

@@ -74,13 +74,18 @@ def check(folder: Path) -> None:
             "upload",
         ]
 
-        # A changed file is an upgrade, which keeps what the service has written.
+        # A changed read-only file is an upgrade. The files of a writable mount belong to the service.
         measured = it.folder / "deploy/apps" / NAME / "app-compose.json"
         before = measured.read_text()
         it.write({"site/index.txt": f"{MARK}-2"})
-        output += it.deploy()
+        refusal = it.deploy(code=1)
+        assert "index.txt" in refusal and measured.read_text() == before, refusal
+        (folder / "site/index.txt").unlink()
+        it.write({"key.pem": f"{MARK}-new"})
+        output += refusal + it.deploy()
         assert measured.read_text() != before
-        assert (get("/site/index.txt"), get("/starts")) == (f"{MARK}-2", f"{MARK}\nstart\nstart")
+        assert (get("/site/index.txt"), get("/starts")) == (f"{MARK}-1", f"{MARK}\nstart\nstart")
+        assert get("/key") == f"{MARK}-new"
 
         it.synod("app", "snapshot", NAME)
         eventually("the bucket has data", lambda: any(path.is_file() for path in (folder / "bucket").rglob("*")))

@@ -74,6 +74,8 @@ pub struct CopyStatus {
     pub began_with_restore: bool,
     pub instance_id: Option<String>,
     pub compose_hash: String,
+    /// The release of its guard. It is empty up to 0.6.0.
+    pub release: String,
     pub counter: String,
     pub owner: Option<String>,
     /// Random. It changes with each start of guard and each request that it accepts.
@@ -85,6 +87,7 @@ pub struct CopyStatus {
 
 /// How the services of a whole application have come up on this copy, by their names.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 pub struct ServiceOutcomes {
     /// They have exited with an error, or keep failing.
     pub failed: Vec<String>,
@@ -92,8 +95,14 @@ pub struct ServiceOutcomes {
     pub undecided: Vec<String>,
     /// They publish a port that has been out of service for long, while no other port works.
     pub unreachable: Vec<String>,
-    /// The Docker volumes that lack the owner's changes to their files, because those would overwrite a service's writes.
-    pub conflicts: Vec<String>,
+    /// The jobs that have not succeeded yet, and the services that do not pass their health check.
+    pub unconfirmed: Vec<String>,
+    /// The jobs that have not succeeded, and that run again only if the owner asks.
+    pub failed_jobs: Vec<String>,
+    /// How often this copy has repeated a job for the owner.
+    pub retries: u64,
+    /// None starts, because the bucket does not take the snapshot that must precede this version.
+    pub is_snapshot_stuck: bool,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -101,6 +110,21 @@ pub struct VolumeSnapshot {
     pub number: u64,
     pub time_s: u64,
     pub size_bytes: u64,
+    /// Set if guard took it before another version started, and therefore keeps it for a week.
+    #[serde(default)]
+    pub written_by: Option<SnapshotAuthor>,
+}
+
+/// Who has last written the files in a volume snapshot.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum SnapshotAuthor {
+    /// A guard up to release 0.6.0, or a single program.
+    Unknown,
+    /// The restore of another snapshot.
+    Restore,
+    /// The version with this compose hash.
+    Version(String),
 }
 
 impl CopyStatus {
@@ -151,6 +175,9 @@ pub struct CopyReport {
     pub bucket_stuck: bool,
     /// The bucket has lacked some writes for too long.
     pub checkpoint_overdue: bool,
+    /// A job has not succeeded, and waits for the owner.
+    #[serde(default)]
+    pub job_failed: bool,
 }
 
 impl CopyReport {

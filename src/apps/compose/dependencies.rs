@@ -41,6 +41,13 @@ impl Dependencies {
         self.0.get(service).map_or(&[], Vec::as_slice)
     }
 
+    /// The services for whose success another one waits.
+    pub fn awaited(&self) -> impl Iterator<Item = &str> {
+        let all = self.0.values().flatten();
+        let awaited = all.filter(|it| it.condition == Condition::Completed);
+        awaited.map(|it| it.service.as_str())
+    }
+
     /// The service, and all on which it depends directly or through others.
     pub fn closure<'a>(&'a self, service: &'a str) -> BTreeSet<&'a str> {
         let (mut found, mut open) = (BTreeSet::new(), vec![service]);

@@ -12,8 +12,8 @@ pub const ROOT: &str = "synod-application";
 pub const VOLUMES: &str = "volumes";
 /// In [`ROOT`]: an empty file for each volume that no client can have seen yet.
 pub const UNFINISHED: &str = "unfinished";
-/// In [`ROOT`]: for each volume, a record of the owner's files that guard has copied into it.
-pub const DELIVERED: &str = "delivered";
+/// In [`ROOT`]: the record of the jobs that have started or succeeded.
+pub const JOBS: &str = "jobs.json";
 /// The outer volume for the private engine. Docker's dind image has a VOLUME there.
 pub const ENGINE: &str = "/var/lib/docker";
 /// The volumes that the file declares local.
@@ -21,6 +21,8 @@ pub const LOCAL: &str = "/var/lib/docker/synod/local";
 
 /// The runner's socket for the owner's sessions.
 pub const SESSIONS: &str = "/run/synod/sessions.sock";
+/// An empty file for each job that the owner has asked the runner to repeat.
+pub const RETRIES: &str = "/run/synod/retries";
 /// Guard's socket for the services' output, in the format of RFC 5424.
 pub const SYSLOG: &str = "/run/synod/syslog.sock";
 

@@ -108,7 +108,7 @@ pub(super) async fn run(args: &ArgMatches) -> anyhow::Result<()> {
         "exec" => return exec::run(args).await,
         "cp" => return cp::run(args).await,
         "import" => return cp::import(args).await,
-        "snapshot" | "restore" | "approve" => return requests::run(name, args).await,
+        "snapshot" | "retry" | "restore" | "approve" => return requests::run(name, args).await,
         _ => {}
     }
     let node = api::client(args, text(args, "node"))?;

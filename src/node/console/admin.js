@@ -48,6 +48,7 @@ const VERBS = { READ: "read", WRITE: "write", READWRITE: "read and write" };
 /** @type {Record<string, string>} */
 const VOLUME_WARNINGS = {
   volume_bucket_stuck: "bucket stuck",
+  volume_job_failed: "job failed",
   volume_checkpoint_overdue: "checkpoint overdue",
   volume_no_standby: "no standby",
 };

@@ -96,6 +96,7 @@ impl State {
 #[serde(into = "&str")]
 pub(crate) enum Problem {
     NotServed,
+    JobFailed,
     BucketStuck,
     CheckpointOverdue,
     NoStandby,
@@ -108,8 +109,9 @@ impl From<Problem> for &str {
 }
 
 impl Problem {
-    pub(crate) const ALL: [Self; 4] = [
+    pub(crate) const ALL: [Self; 5] = [
         Self::NotServed,
+        Self::JobFailed,
         Self::BucketStuck,
         Self::CheckpointOverdue,
         Self::NoStandby,
@@ -118,6 +120,7 @@ impl Problem {
     pub(crate) const fn code(self) -> &'static str {
         match self {
             Self::NotServed => "volume_not_served",
+            Self::JobFailed => "volume_job_failed",
             Self::BucketStuck => "volume_bucket_stuck",
             Self::CheckpointOverdue => "volume_checkpoint_overdue",
             Self::NoStandby => "volume_no_standby",
@@ -127,6 +130,7 @@ impl Problem {
     fn predicate(self) -> &'static str {
         match self {
             Self::NotServed => "is not served",
+            Self::JobFailed => "has a job that has not succeeded, and is not repeated",
             Self::BucketStuck => "has a stuck bucket",
             Self::CheckpointOverdue => "has had writes for five minutes that its bucket lacks",
             Self::NoStandby => "has no standby",
@@ -169,6 +173,7 @@ impl Published {
         let mut copies = self.copies.iter();
         match problem {
             Problem::NotServed => self.state().remedy().is_some(),
+            Problem::JobFailed => copies.any(|it| it.job_failed),
             Problem::BucketStuck => copies.any(|it| it.bucket_stuck),
             Problem::CheckpointOverdue => copies.any(|it| it.checkpoint_overdue),
             // Only the summary lists the standbys of release 0.4.0.
@@ -195,6 +200,9 @@ impl Published {
             Problem::NotServed => {
                 cause = format!("{cause}: it is {}", state.name());
                 state.remedy().unwrap_or_default()
+            }
+            Problem::JobFailed => {
+                "synod app status NAME shows the job. If it is safe to repeat, run synod app retry NAME SERVICE."
             }
             Problem::BucketStuck => {
                 "Check the bucket and its credentials. The copy's /health has the error."

@@ -24,6 +24,8 @@ pub(super) enum Life {
     /// It has exited with this other code, and Docker does not restart it.
     Failed(i64),
     Restarting,
+    /// It is a job that an earlier run has started, and that has not succeeded.
+    Interrupted,
 }
 
 #[derive(Clone)]
@@ -33,6 +35,7 @@ pub(super) struct Container {
     pub life: Life,
     pub pid: u64,
     pub has_restarted: bool,
+    pub has_health_check: bool,
     pub listening: BTreeSet<u16>,
 }
 
@@ -59,6 +62,10 @@ impl Container {
             },
             pid,
             has_restarted: about["RestartCount"] != 0,
+            has_health_check: !matches!(
+                about["Config"]["Healthcheck"]["Test"][0].as_str(),
+                None | Some("NONE")
+            ),
             listening: sockets::listening(pid),
         }
     }
@@ -73,6 +80,7 @@ impl Container {
             Life::Unstartable => "cannot be started".to_owned(),
             Life::Failed(code) => format!("has exited with code {code}"),
             Life::Restarting => "has failed, and is restarting".to_owned(),
+            Life::Interrupted => "has started before, and has not succeeded".to_owned(),
         };
         Some(format!("{} {fault}", self.service))
     }
@@ -85,6 +93,7 @@ impl Container {
             life,
             pid: 0,
             has_restarted: false,
+            has_health_check: false,
             listening: listening.iter().copied().collect(),
         }
     }

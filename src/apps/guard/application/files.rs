@@ -5,22 +5,14 @@
 use super::cleaning::remove;
 use anyhow::{Context, Result, ensure};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fs::{self, Permissions};
 use std::io::{ErrorKind, Write};
 use std::os::unix::fs::{PermissionsExt, lchown, symlink};
 use std::path::{Path, PathBuf};
 use synod_compose::Application;
-use synod_compose::files::{self, Content, Entry, Files, Item};
-use synod_compose::paths::{DELIVERED, ROOT, VOLUMES};
-
-/// The state of each path of a volume, as [`state`] describes it.
-type Record = BTreeMap<String, String>;
-
-const FOLDER_STATE: &str = "folder";
-const BINARY_STATE: &str = "base64";
-/// The state of a path that no item can have, such as a socket or one below a link.
-const FOREIGN_STATE: &str = "foreign";
+use synod_compose::files::{self, Content, Entry, Files};
+use synod_compose::paths::{ROOT, VOLUMES};
 
 /// Returns the application's items. It fails unless each has its measured hash.
 pub(super) fn receive(application: &Application) -> Result<Files> {
@@ -45,26 +37,18 @@ pub(super) fn unpack(files: &Files, folder: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Copies the owner's files into the volumes that have any. `dir` is guard's mount, and `new` names the empty volumes.
-/// Returns the volumes that keep their files because of a conflict.
-pub(super) fn deliver(files: &Files, dir: &Path, new: &BTreeSet<String>) -> Result<Vec<String>> {
-    let mut conflicts = Vec::new();
-    for (name, item) in &files.0 {
-        let Some(volume) = name.strip_prefix(files::VOLUME) else {
-            continue;
-        };
-        let [folder, notes] = [VOLUMES, DELIVERED].map(|it| dir.join(ROOT).join(it).join(volume));
-        if !update(item, &folder, &notes, new.contains(volume))
-            .with_context(|| format!("cannot write {name}"))?
-        {
-            tracing::warn!(
-                "the volume {volume} keeps its files, because a service has changed one that the owner has changed too. \
-                 To use the owner's, mount them with :ro, or give the volume's copy the same content"
-            );
-            conflicts.push(volume.to_owned());
+/// Copies the owner's files into the `new` volumes, which are empty. `dir` is guard's mount. No other volume changes,
+/// because its files belong to the services.
+pub(super) fn fill(files: &Files, dir: &Path, new: &BTreeSet<String>) -> Result<()> {
+    for volume in new {
+        let name = format!("{}{volume}", files::VOLUME);
+        let folder = dir.join(ROOT).join(VOLUMES).join(volume);
+        for entry in files.0.get(&name).iter().flat_map(|it| &it.entries) {
+            create(&place(&folder, &entry.path), entry)
+                .with_context(|| format!("cannot write {name}"))?;
         }
     }
-    Ok(conflicts)
+    Ok(())
 }
 
 /// The mounts of the files and folders that services get from within a volume. Dropping it unmounts them.
@@ -74,17 +58,15 @@ pub(super) struct Parts(BTreeSet<String>);
 
 impl Parts {
     /// `dir` is guard's mount.
-    pub(super) fn mount(application: &Application, dir: &Path) -> Result<Self> {
-        let mut parts = Self(BTreeSet::new());
+    pub(super) fn mount(application: &Application, files: &Files, dir: &Path) -> Result<Self> {
+        let (mut parts, volumes) = (Self(BTreeSet::new()), dir.join(ROOT).join(VOLUMES));
         for (name, service) in application.file.get("services").entries() {
             for item in service.get("volumes").items() {
                 let Some(part) = files::part(&application.settings.files, item) else {
                     continue;
                 };
-                let (source, target) = (
-                    place(&dir.join(ROOT).join(VOLUMES), &part),
-                    files::path_of_part(&part),
-                );
+                create_missing_folder(files, &volumes, &part)?;
+                let (source, target) = (place(&volumes, &part), files::path_of_part(&part));
                 ensure!(
                     source.canonicalize().is_ok_and(|it| it == source),
                     "{name} mounts {part}, which is gone or is a link. Remove that mount, or restore a volume snapshot"
@@ -126,162 +108,26 @@ fn bind(source: &Path, target: &Path) -> Result<()> {
     )?)
 }
 
-/// Applies what the owner has changed since the last delivery. Files can depend on each other, as a database and its log
-/// do. So if that would overwrite any write of a service, it changes nothing, and returns false.
-fn update(item: &Item, folder: &Path, notes: &Path, is_new: bool) -> Result<bool> {
-    let (record, draft) = (notes.join("record"), notes.join("draft"));
-    let before: Record = match fs::read(&record) {
-        Ok(bytes) if !is_new => serde_json::from_slice(&bytes)?,
-        Err(why) if why.kind() != ErrorKind::NotFound => return Err(why.into()),
-        _ => Record::new(),
-    };
-    let wanted = Record::from_iter(
-        item.entries
-            .iter()
-            .map(|it| (it.path.clone(), state(&it.content))),
-    );
-    let Some(changes) = changes(folder, &before, &wanted)? else {
-        return Ok(false);
-    };
-    fs::create_dir_all(notes)?;
-    for path in changes.iter().rev() {
-        let (place, is_folder) = (place(folder, path), |it: &Record| {
-            it.get(*path).is_some_and(|it| it == FOLDER_STATE)
-        });
-        match (is_folder(&before), before.contains_key(*path)) {
-            // A folder stays if a service has files in it.
-            (true, _) => drop(fs::remove_dir(place)),
-            (false, true) if is_folder(&wanted) || !wanted.contains_key(*path) => {
-                fs::remove_file(place)?
-            }
-            (false, _) => {}
+/// Creates a mounted folder that its volume lacks, and those above it, as Docker does. It follows no link.
+fn create_missing_folder(files: &Files, volumes: &Path, part: &str) -> Result<()> {
+    let (volume, path) = part.split_once('/').unwrap_or((part, ""));
+    let item = files.0.get(&format!("{}{volume}", files::VOLUME));
+    let leads_to_part = |it: &&Entry| Path::new(path).starts_with(&it.path);
+    let steps = item.iter().flat_map(|it| &it.entries).filter(leads_to_part);
+    for entry in steps.filter(|it| it.content == Content::Folder) {
+        let place = place(&volumes.join(volume), &entry.path);
+        match place.symlink_metadata() {
+            Ok(about) if about.is_dir() => {}
+            Err(why) if why.kind() == ErrorKind::NotFound => create(&place, entry)?,
+            Ok(_) | Err(_) => break,
         }
     }
-    for entry in item
-        .entries
-        .iter()
-        .filter(|it| changes.contains(&it.path) || is_new)
-    {
-        let place = place(folder, &entry.path);
-        if entry.content == Content::Folder {
-            create(&place, entry)?;
-        } else {
-            // An interruption leaves the old file or the new one, so the next start can go on.
-            remove(&draft)?;
-            fs::create_dir(&draft)?;
-            create(&draft.join("file"), entry)?;
-            fs::rename(draft.join("file"), place)?;
-        }
-    }
-    if before != wanted {
-        fs::create_dir_all(&draft)?;
-        let mut file = fs::File::create(draft.join("record"))?;
-        file.write_all(&serde_json::to_vec(&wanted)?)?;
-        file.sync_all()?;
-        fs::rename(draft.join("record"), record)?;
-    }
-    Ok(true)
-}
-
-/// The paths that must change, or `None` if a service has changed one of them.
-fn changes<'a>(
-    folder: &Path,
-    before: &'a Record,
-    wanted: &'a Record,
-) -> Result<Option<BTreeSet<&'a String>>> {
-    let mut changes = BTreeSet::new();
-    for path in before.keys().chain(wanted.keys()) {
-        let (old, new) = (before.get(path), wanted.get(path));
-        if old == new && new.is_some_and(|it| it != FOLDER_STATE) {
-            continue;
-        }
-        let found = found(folder, path)?;
-        if found.as_ref() == new {
-            continue;
-        }
-        // A folder returns if a service has removed it, because another service may mount it.
-        let is_untouched = found.as_ref() == old || old == new && found.is_none();
-        let replaces_folder = found.is_some_and(|it| it == FOLDER_STATE) && new.is_some();
-        if !is_untouched
-            || replaces_folder
-            || has_written_companion(folder, path, [before, wanted])?
-        {
-            return Ok(None);
-        }
-        changes.insert(path);
-    }
-    Ok(Some(changes))
-}
-
-/// Whether a service has written a file on which this one may depend, as `app.db` does on `app.db-wal`. That is a file
-/// beside it whose name begins alike, or any file beside one that is not text.
-fn has_written_companion(folder: &Path, path: &str, records: [&Record; 2]) -> Result<bool> {
-    let stem = |name: &str| {
-        name.split(['.', '-'])
-            .find(|it| !it.is_empty())
-            .map(str::to_owned)
-    };
-    let (parent, name) = path.rsplit_once('/').unwrap_or(("", path));
-    let is_binary = records[0]
-        .get(path)
-        .is_some_and(|it| it.starts_with(BINARY_STATE));
-    for entry in fs::read_dir(place(folder, parent)).into_iter().flatten() {
-        let entry = entry?;
-        let other = entry.file_name().to_string_lossy().into_owned();
-        if other != name
-            && !entry.file_type()?.is_dir()
-            && (is_binary || stem(&other) == stem(name))
-        {
-            let other = Path::new(parent).join(other).display().to_string();
-            let found = found(folder, &other)?;
-            if found.is_none() || records.iter().all(|it| it.get(&other) != found.as_ref()) {
-                return Ok(true);
-            }
-        }
-    }
-    Ok(false)
+    Ok(())
 }
 
 fn place(root: &Path, path: &str) -> PathBuf {
     // Joining an empty path would add a slash.
     root.join(path).components().collect()
-}
-
-fn state(content: &Content) -> String {
-    match content {
-        Content::Folder => FOLDER_STATE.to_owned(),
-        Content::Link(target) => format!("link {target}"),
-        Content::Text(text) => format!("text {}", files::hash(text)),
-        Content::Base64(text) => format!("{BINARY_STATE} {}", files::hash(text)),
-    }
-}
-
-/// The state of a path in a volume, if it exists. It follows no link, because a service chooses where those lead.
-fn found(folder: &Path, path: &str) -> Result<Option<String>> {
-    let mut place = folder.to_owned();
-    let mut about = place.symlink_metadata()?;
-    for name in Path::new(path) {
-        if about.is_symlink() {
-            return Ok(Some(FOREIGN_STATE.to_owned()));
-        }
-        place.push(name);
-        about = match place.symlink_metadata() {
-            Err(why) if [ErrorKind::NotFound, ErrorKind::NotADirectory].contains(&why.kind()) => {
-                return Ok(None);
-            }
-            about => about?,
-        };
-    }
-    let content = if about.is_dir() {
-        Content::Folder
-    } else if about.is_symlink() {
-        Content::Link(fs::read_link(place)?.display().to_string())
-    } else if about.is_file() && about.len() <= files::BYTES_MAX as u64 {
-        Content::of_file(fs::read(place)?)
-    } else {
-        return Ok(Some(FOREIGN_STATE.to_owned()));
-    };
-    Ok(Some(state(&content)))
 }
 
 fn create(place: &Path, entry: &Entry) -> Result<()> {
@@ -305,162 +151,67 @@ fn create(place: &Path, entry: &Entry) -> Result<()> {
 mod tests {
     use super::*;
     use std::os::unix::fs::MetadataExt;
+    use synod_compose::files::Item;
+    use tempfile::TempDir;
 
-    /// A volume, and the folder of its record.
-    struct Site(tempfile::TempDir);
-
-    impl Site {
-        fn new(entries: &[(&str, &str)]) -> Self {
-            let site = Self(tempfile::tempdir().unwrap());
-            fs::create_dir(site.path("")).unwrap();
-            assert!(
-                update(
-                    &site.item(entries),
-                    &site.path(""),
-                    &site.0.path().join("notes"),
-                    true
-                )
-                .unwrap()
-            );
-            site
-        }
-
-        /// The text `/` stands for a folder.
-        fn item(&self, entries: &[(&str, &str)]) -> Item {
-            let about = self.0.path().metadata().unwrap();
-            let entry = |&(path, text): &(&str, &str)| Entry {
-                path: path.to_owned(),
-                mode: 0o750,
-                uid: about.uid(),
-                gid: about.gid(),
-                content: if text == "/" {
-                    Content::Folder
-                } else {
-                    Content::Text(text.to_owned())
-                },
-            };
-            Item {
-                entries: [("", "/")].iter().chain(entries).map(entry).collect(),
-                ..Item::default()
-            }
-        }
-
-        fn path(&self, name: &str) -> PathBuf {
-            self.0.path().join("volume").join(name)
-        }
-
-        fn update(&self, entries: &[(&str, &str)]) -> bool {
-            update(
-                &self.item(entries),
-                &self.path(""),
-                &self.0.path().join("notes"),
-                false,
-            )
-            .unwrap()
-        }
-
-        fn read<const N: usize>(&self, names: [&str; N]) -> [String; N] {
-            names.map(|it| fs::read_to_string(self.path(it)).unwrap_or_else(|_| "none".to_owned()))
-        }
+    /// One item with these paths and texts. The text `/` stands for a folder.
+    fn files(dir: &TempDir, name: &str, entries: &[(&str, &str)]) -> Files {
+        let about = dir.path().metadata().unwrap();
+        let entry = |&(path, text): &(&str, &str)| Entry {
+            path: path.to_owned(),
+            mode: 0o750,
+            uid: about.uid(),
+            gid: about.gid(),
+            content: match text {
+                "/" => Content::Folder,
+                _ => Content::Text(text.to_owned()),
+            },
+        };
+        let item = Item {
+            entries: entries.iter().map(entry).collect(),
+            ..Item::default()
+        };
+        Files([(name.to_owned(), item)].into())
     }
 
     #[test]
-    fn the_owners_changes_arrive_and_the_services_writes_stay() {
-        let site = Site::new(&[
-            ("conf", "1"),
-            ("db", "1"),
-            ("old", "/"),
-            ("old/a", "1"),
-            ("turns", "1"),
-        ]);
-        assert_eq!(site.path("conf").metadata().unwrap().mode() & 0o777, 0o750);
-        for name in ["db", "old/upload"] {
-            fs::write(site.path(name), "service").unwrap();
-        }
-        for _ in 0..2 {
-            assert!(site.update(&[("conf", "2"), ("db", "1"), ("turns", "/"), ("turns/a", "2")]));
-            assert_eq!(
-                site.read(["conf", "db", "old/a", "old/upload", "turns/a"]),
-                ["2", "service", "none", "service", "2"]
-            );
-        }
+    fn only_a_new_volume_gets_the_owners_files() {
+        let dir = tempfile::tempdir().unwrap();
+        let folder = dir.path().join(ROOT).join(VOLUMES).join("data");
+        let first = files(&dir, "volume-data", &[("", "/"), ("a", "1"), ("b", "1")]);
+        fill(&first, dir.path(), &["data".to_owned()].into()).unwrap();
+        assert_eq!(folder.join("a").metadata().unwrap().mode() & 0o777, 0o750);
+        let later = files(&dir, "volume-data", &[("", "/"), ("a", "2"), ("c", "2")]);
+        fill(&later, dir.path(), &["other".to_owned()].into()).unwrap();
+        let read = |name| fs::read_to_string(folder.join(name)).unwrap_or_default();
+        assert_eq!(["a", "b", "c"].map(read), ["1", "1", ""]);
     }
 
     #[test]
-    fn nothing_arrives_if_a_write_would_be_lost() {
-        for entries in [
-            &[("db", "2"), ("log", "2")][..],
-            &[("log", "2")],
-            &[("db", "1"), ("log", "2"), ("own", "2")],
-        ] {
-            let site = Site::new(&[("db", "1")]);
-            for name in ["db", "own"] {
-                fs::write(site.path(name), "service").unwrap();
-            }
-            assert!(!site.update(entries));
-            assert_eq!(
-                site.read(["db", "own", "log"]),
-                ["service", "service", "none"]
-            );
+    fn only_a_mounted_folder_is_created_and_never_through_a_link() {
+        let (dir, outside) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let folders = ["", "a", "a/b", "unmounted", "link", "link/c"].map(|it| (it, "/"));
+        let (item, volume) = (
+            files(&dir, "volume-data", &folders),
+            dir.path().join("data"),
+        );
+        fs::create_dir(&volume).unwrap();
+        symlink(outside.path(), volume.join("link")).unwrap();
+        for part in ["data/a/b", "data/link/c"] {
+            create_missing_folder(&item, dir.path(), part).unwrap();
         }
-    }
-
-    #[test]
-    fn an_interrupted_delivery_goes_on() {
-        let site = Site::new(&[("a", "1"), ("b", "1")]);
-        fs::write(site.path("a"), "2").unwrap();
-        assert!(site.update(&[("a", "2"), ("b", "2")]));
-        assert_eq!(site.read(["a", "b"]), ["2", "2"]);
-    }
-
-    #[test]
-    fn no_link_of_a_service_is_followed() {
-        let (site, outside) = (Site::new(&[("a", "/")]), tempfile::tempdir().unwrap());
-        fs::remove_dir(site.path("a")).unwrap();
-        symlink(outside.path(), site.path("a")).unwrap();
-        assert!(!site.update(&[("a", "/"), ("a/new", "1")]));
-        assert_eq!(outside.path().read_dir().unwrap().count(), 0);
+        let exists = ["a/b", "unmounted", "link/c"].map(|it| volume.join(it).exists());
+        assert_eq!(exists, [true, false, false]);
     }
 
     #[test]
     fn read_only_items_replace_those_of_an_earlier_run() {
-        let site = Site::new(&[("stale", "1")]);
-        let mut single = site.item(&[]);
-        single.entries[0].content = Content::of_file(vec![0xff]);
-        let items = [("file-a", site.item(&[("b", "2")])), ("file-c", single)];
-        unpack(
-            &Files(items.map(|(name, it)| (name.to_owned(), it)).into()),
-            &site.path(""),
-        )
-        .unwrap();
-        assert_eq!(site.read(["stale", "file-a/b"]), ["none", "2"]);
-        assert_eq!(fs::read(site.path("file-c")).unwrap(), [0xff]);
-    }
-}
-
-#[test]
-fn a_database_is_not_changed_beside_a_log_that_a_service_has_written() {
-    let folder = tempfile::tempdir().unwrap();
-    let record = |files: &[(&str, &[u8])]| {
-        let entry = |(name, bytes): &(&str, &[u8])| {
-            (name.to_string(), state(&Content::of_file(bytes.to_vec())))
-        };
-        Record::from_iter(files.iter().map(entry))
-    };
-    let (db, page) = (("app.db", &b"\xff1"[..]), ("index.html", &b"1"[..]));
-    for (name, bytes) in [db, page, ("app.db-wal", b"commits")] {
-        fs::write(folder.path().join(name), bytes).unwrap();
-    }
-    for (wanted, is_applied) in [
-        (record(&[("app.db", b"\xff2"), page]), false),
-        (record(&[page]), false),
-        (record(&[db, page, ("app.db-journal", b"")]), false),
-        (record(&[db, ("index.html", b"2")]), true),
-    ] {
-        let before = record(&[db, page]);
-        assert_eq!(
-            changes(folder.path(), &before, &wanted).unwrap().is_some(),
-            is_applied
-        );
+        let dir = tempfile::tempdir().unwrap();
+        let folder = dir.path().join("files");
+        unpack(&files(&dir, "file-a", &[("", "/"), ("b", "1")]), &folder).unwrap();
+        assert_eq!(fs::read(folder.join("file-a/b")).unwrap(), b"1");
+        unpack(&files(&dir, "file-c", &[("", "2")]), &folder).unwrap();
+        assert_eq!(fs::read(folder.join("file-c")).unwrap(), b"2");
+        assert!(!folder.join("file-a").exists());
     }
 }

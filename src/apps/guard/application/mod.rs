@@ -11,6 +11,7 @@ mod container;
 mod engine;
 mod files;
 mod folders;
+mod jobs;
 mod outcomes;
 mod ports;
 mod preparation;
@@ -18,6 +19,7 @@ mod pulling;
 mod remote_control;
 mod report;
 mod runner;
+mod scheduler;
 mod sessions;
 mod sockets;
 mod starts;
@@ -120,6 +122,16 @@ pub(crate) async fn prepare(
         (0, None) => Ok(ControlFlow::Continue(())),
         _ => Ok(ControlFlow::Break(code)),
     }
+}
+
+/// Shows that the services wait for the volume snapshot that precedes a new version.
+pub(crate) fn report_snapshot(is_stuck: bool) -> std::io::Result<()> {
+    let mut report = report::Report::starting(match is_stuck {
+        true => "no service starts until the bucket takes a snapshot of the earlier version's data",
+        false => "taking a volume snapshot before this version starts",
+    });
+    report.services.is_snapshot_stuck = is_stuck;
+    report.publish()
 }
 
 /// `synod guard application prepare|run`, which only guard starts.

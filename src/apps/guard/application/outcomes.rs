@@ -1,17 +1,18 @@
 //! Decides which services have come up and which have failed, so that `synod deploy` can judge an upgrade.
 
-use super::container::{Container, Life};
+use super::container::{Container, Health, Life};
+use super::jobs;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use synod_api::types::ServiceOutcomes;
 use synod_compose::Application;
-use synod_compose::dependencies::{Condition, Dependencies};
+use synod_compose::dependencies::{Condition, Dependencies, Dependency};
 
 /// A service has come up once it has run for this long without a fault.
 const STABLE: Duration = Duration::from_secs(10);
 /// A service may crash for this long, for example while its database starts.
 const FAULTS_MAX: Duration = Duration::from_secs(30);
-/// The runner repeats an awaited job that has failed, so even an exit is not final at once.
+/// The runner may repeat an awaited job that has failed, so even an exit is not final at once.
 const EXITED_MAX: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Copy)]
@@ -22,23 +23,58 @@ struct History {
     faulty_since: Option<Duration>,
 }
 
-pub(super) struct Outcomes {
+pub(super) struct Outcomes<'a> {
+    dependencies: &'a Dependencies,
     /// The services that are meant to end.
     jobs: BTreeSet<String>,
     history: BTreeMap<String, History>,
 }
 
-impl Outcomes {
-    pub(super) fn new(application: &Application, dependencies: &Dependencies) -> Self {
-        let all = dependencies.services().flat_map(|it| dependencies.of(it));
-        let awaited = all.filter(|it| it.condition == Condition::Completed);
-        let declared = application.settings.jobs.iter().cloned();
+impl<'a> Outcomes<'a> {
+    pub(super) fn new(application: &Application, dependencies: &'a Dependencies) -> Self {
         Self {
-            jobs: awaited
-                .map(|it| it.service.clone())
-                .chain(declared)
-                .collect(),
+            dependencies,
+            jobs: jobs::names(application, dependencies),
             history: BTreeMap::new(),
+        }
+    }
+
+    /// Whether this is a job that has not succeeded, or a service that does not pass its health check.
+    fn is_unconfirmed(&self, container: &Container) -> bool {
+        let is_job = self.jobs.contains(&container.service);
+        match container.life {
+            Life::Completed => false,
+            Life::Running(Health::Passing) => is_job,
+            Life::Running(Health::Starting | Health::Failing)
+            | Life::Created
+            | Life::Unstartable
+            | Life::Failed(_)
+            | Life::Restarting
+            | Life::Interrupted => is_job || container.has_health_check,
+        }
+    }
+
+    /// The services that cannot start, because they wait for one of `failed`, directly or through others.
+    fn blocked(&self, containers: &[Container], failed: &BTreeSet<String>) -> BTreeSet<String> {
+        let has_not_run = |name: &str| {
+            let mut own = containers.iter().filter(|it| it.service == name);
+            own.any(|it| matches!(it.life, Life::Unstartable | Life::Interrupted))
+        };
+        let mut blocked = BTreeSet::new();
+        loop {
+            let blocks = |it: &Dependency| {
+                let needs_more = it.condition != Condition::Started || has_not_run(&it.service);
+                let has_failed = failed.contains(&it.service) && needs_more;
+                it.is_required && (has_failed || blocked.contains(&it.service))
+            };
+            let waiting = containers.iter().filter(|it| it.life == Life::Created);
+            let mut new = waiting
+                .map(|it| &it.service)
+                .filter(|it| !blocked.contains(*it));
+            match new.find(|it| self.dependencies.of(it).iter().any(blocks)) {
+                Some(name) => blocked.insert(name.clone()),
+                None => return blocked,
+            };
         }
     }
 
@@ -74,12 +110,14 @@ impl Outcomes {
                 undecided.insert(name.clone());
             }
         }
-        // A job that has not begun may be waiting for a failed service.
-        let has_begun = |name: &String| self.history.contains_key(name);
-        undecided.retain(|it| failed.is_empty() || has_begun(it));
+        let unconfirmed = containers.iter().filter(|it| self.is_unconfirmed(it));
+        let unconfirmed = BTreeSet::from_iter(unconfirmed.map(|it| it.service.clone()));
+        // A caller would otherwise wait for these without end.
+        failed.extend(&self.blocked(containers, &failed) & &unconfirmed);
         ServiceOutcomes {
+            undecided: Vec::from_iter(&undecided - &failed),
             failed: Vec::from_iter(failed),
-            undecided: Vec::from_iter(undecided),
+            unconfirmed: Vec::from_iter(unconfirmed),
             ..ServiceOutcomes::default()
         }
     }
@@ -91,6 +129,7 @@ fn a_job_must_end_and_a_service_may_crash_for_a_while() {
     use Life::*;
 
     let mut outcomes = Outcomes {
+        dependencies: &Dependencies::read(&synod_compose::Yaml::Null),
         jobs: ["job".to_owned()].into(),
         history: BTreeMap::new(),
     };
@@ -110,5 +149,35 @@ fn a_job_must_end_and_a_service_may_crash_for_a_while() {
         let found = outcomes.observe(&containers, Duration::from_secs(time_s));
         let found = [found.failed.join(" "), found.undecided.join(" ")];
         assert_eq!(found, [failed, undecided], "at {time_s} s");
+    }
+}
+
+#[test]
+fn a_health_check_must_pass_and_fails_with_the_service_that_it_waits_for() {
+    use Health::*;
+    use Life::*;
+
+    let text = "services:
+  db:
+  plain: {depends_on: {db: {condition: service_healthy}}}
+  checked: {depends_on: [plain]}";
+    let application = Application::parse(text).unwrap();
+    let dependencies = Dependencies::read(&application.file);
+    let mut outcomes = Outcomes::new(&application, &dependencies);
+    for (time_s, db, others, failed, unconfirmed) in [
+        (0, Running(Starting), Created, "", "checked db"),
+        (60, Running(Failing), Created, "", "checked db"),
+        (90, Running(Failing), Created, "checked db", "checked db"),
+        (110, Running(Passing), Running(Starting), "", "checked"),
+        (111, Running(Passing), Running(Passing), "", ""),
+    ] {
+        let containers =
+            [("db", db), ("plain", others), ("checked", others)].map(|(name, life)| Container {
+                has_health_check: name != "plain",
+                ..Container::example(name, life, &[])
+            });
+        let found = outcomes.observe(&containers, Duration::from_secs(time_s));
+        let found = [found.failed.join(" "), found.unconfirmed.join(" ")];
+        assert_eq!(found, [failed, unconfirmed], "at {time_s} s");
     }
 }

@@ -6,7 +6,9 @@ use super::container::Container;
 use super::engine::{self, Compose, Engine, Job};
 use super::files;
 use super::folders::Folders;
+use super::jobs::Jobs;
 use super::report::Report;
+use super::scheduler::Scheduler;
 use super::sessions::Sessions;
 use super::sockets::{self, reaches};
 use super::starts::Starts;
@@ -22,7 +24,7 @@ use std::pin::pin;
 use std::process::Stdio;
 use std::time::{Duration, Instant, SystemTime};
 use synod_compose::dependencies::Dependencies;
-use synod_compose::paths::{DIR, LOCAL};
+use synod_compose::paths::{DIR, JOBS, LOCAL, RETRIES, ROOT};
 use synod_compose::settings::Storage;
 use synod_compose::{Application, Database, OwnerAccess, Port, engine_file};
 use synod_session::on_thread;
@@ -64,8 +66,7 @@ pub(super) async fn run(
         }
     };
     Report::starting(STARTING).publish()?;
-    let (unfinished, conflicts) = lay_out(application, &folders)?;
-    let _parts = files::Parts::mount(application, Path::new(DIR))?;
+    let (unfinished, _parts) = lay_out(application, &folders)?;
     let sessions = Sessions::new(application, compose, &folders);
     let serve = async {
         if !are_created || !unfinished.is_empty() {
@@ -73,7 +74,7 @@ pub(super) async fn run(
             create(application, compose, &folders, &sessions, unfinished).await?;
         }
         sessions.set_ready();
-        supervise(application, compose, &folders, &conflicts).await
+        supervise(application, compose, &folders).await
     };
     let result = tokio::select! {
         ended = engine.during(serve) => ended?.map(|never| match never {}),
@@ -123,21 +124,23 @@ async fn wind_down(
     result
 }
 
-/// Returns the volumes that are new, and those in which the owner's files conflict with a service's writes.
+/// Returns the volumes that are new, and the mounts of the parts of volumes.
 fn lay_out(
     application: &Application,
     folders: &Folders,
-) -> Result<(BTreeSet<String>, Vec<String>)> {
+) -> Result<(BTreeSet<String>, files::Parts)> {
     for name in application.volumes_with(Storage::Local) {
         std::fs::create_dir_all(Path::new(LOCAL).join(name))?;
     }
     let protected = [Storage::Write, Storage::Fsync].map(|it| application.volumes_with(it));
     let unfinished = folders.create(protected.into_iter().flatten())?;
-    let conflicts = files::deliver(&files::receive(application)?, Path::new(DIR), &unfinished)?;
+    let received = files::receive(application)?;
+    files::fill(&received, Path::new(DIR), &unfinished)?;
     for database in &application.databases {
         folders.remove_lock_files(&database.volume, database.preset.lock_files)?;
     }
-    Ok((unfinished, conflicts))
+    let parts = files::Parts::mount(application, &received, Path::new(DIR))?;
+    Ok((unfinished, parts))
 }
 
 async fn write_file(
@@ -260,23 +263,27 @@ async fn supervise(
     application: &Application,
     compose: &Compose,
     folders: &Folders,
-    conflicts: &[String],
 ) -> Result<Infallible> {
     let dependencies = Dependencies::read(&application.file);
-    let (mut starts, mut starting) = (Starts::new(&dependencies), JoinSet::new());
+    let jobs = Jobs::load(
+        application,
+        &dependencies,
+        Path::new(DIR).join(ROOT).join(JOBS),
+    )?;
+    let mut scheduler = Scheduler::new(Starts::new(&dependencies), jobs, RETRIES.into());
+    let mut starting = JoinSet::new();
     let mut watch = Watch::new(application, &dependencies);
     let (mut logs, mut probes, mut late_read) = (Logs::default(), Probes::default(), None);
     let mut now = Duration::ZERO;
-    while !watch.gives_up() {
+    while !watch.gives_up(scheduler.failed_jobs()) {
         let began = Instant::now();
         while let Some(ended) = starting.try_join_next() {
             let (service, has_started): (String, Result<bool>) = ended?;
-            starts.ended(&service, has_started?, now);
+            scheduler.ended(&service, has_started?, now);
         }
         let mut containers = engine::containers().await.ok();
         if let Some(containers) = &mut containers {
-            containers.iter_mut().for_each(|it| starts.correct(it));
-            for service in starts.take_due(containers, now) {
+            for service in scheduler.step(containers, now) {
                 let up = start_command(application, compose, service, containers);
                 let service = service.to_owned();
                 starting.spawn(async move { (service, Job::succeeds(up).await) });
@@ -298,7 +305,7 @@ async fn supervise(
                 .run(&application.ports, containers.unwrap_or_default())
                 .await,
         });
-        report.services.conflicts = conflicts.to_vec();
+        scheduler.describe(&mut report);
         report.publish()?;
         if starting.is_empty() && shows_output(application) {
             logs.resume(compose, now)?;

@@ -2,6 +2,7 @@
 //! unstarted, so the runner starts each service by itself.
 
 use super::container::{Container, Health, Life};
+use super::jobs::Jobs;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use synod_compose::dependencies::{Condition, Dependencies, Dependency};
@@ -55,8 +56,9 @@ impl<'a> Starts<'a> {
     }
 
     /// Corrects the state of a container whose start has not succeeded. It may be left from a database's first start.
-    pub(super) fn correct(&self, container: &mut Container) {
+    pub(super) fn correct(&self, container: &mut Container, jobs: &Jobs) {
         match self.outcome(&container.service) {
+            None if !jobs.may_start(&container.service) => container.life = Life::Interrupted,
             None | Some(Outcome::Pending) => container.life = Life::Created,
             Some(Outcome::Refused) if !matches!(container.life, Life::Running(_)) => {
                 container.life = Life::Unstartable;
@@ -66,21 +68,23 @@ impl<'a> Starts<'a> {
     }
 
     /// Returns the services to start now. A service starts again if it could not be started, or if it has ended and
-    /// another still waits for it.
-    pub(super) fn take_due(&mut self, containers: &[Container], now: Duration) -> Vec<&'a str> {
+    /// another still waits for it. `admit` is asked last, and can hold a start back.
+    pub(super) fn take_due(
+        &mut self,
+        containers: &[Container],
+        now: Duration,
+        mut admit: impl FnMut(&str) -> bool,
+    ) -> Vec<&'a str> {
         let is_due = |service: &&str| match self.attempts.get(*service) {
             None => (self.dependencies.of(service).iter()).all(|it| {
                 self.is_met(it, containers)
                     || !it.is_required && self.is_lost(&it.service, containers)
             }),
             Some(it) if it.is_running || now < it.ended_at + it.pause => false,
-            Some(it) => match it.outcome {
-                Outcome::Pending => false,
-                Outcome::Refused => true,
-                Outcome::Started => self.has_ended_too_early(service, containers),
-            },
+            Some(_) => self.wants_repetition(service, containers),
         };
-        let due = Vec::from_iter(self.dependencies.services().filter(is_due));
+        let due = self.dependencies.services().filter(is_due);
+        let due = Vec::from_iter(due.filter(|it| admit(it)));
         for service in &due {
             let last = self.attempts.get(*service);
             let attempt = Attempt {
@@ -92,6 +96,36 @@ impl<'a> Starts<'a> {
             self.attempts.insert((*service).to_owned(), attempt);
         }
         due
+    }
+
+    fn wants_repetition(&self, service: &str, containers: &[Container]) -> bool {
+        match self.outcome(service) {
+            None | Some(Outcome::Pending) => false,
+            Some(Outcome::Refused) => true,
+            Some(Outcome::Started) => self.has_ended_too_early(service, containers),
+        }
+    }
+
+    /// The jobs that have not succeeded, and that only the owner can start again.
+    pub(super) fn failed_jobs(&self, containers: &[Container], jobs: &Jobs) -> Vec<String> {
+        let has_failed = |job: &&str| {
+            let mut own = containers.iter().filter(|it| it.service == *job);
+            let is_starting = self.attempts.get(*job).is_some_and(|it| it.is_running);
+            let is_repeated = jobs.may_start(job) && self.wants_repetition(job, containers);
+            own.any(|it| {
+                matches!(
+                    it.life,
+                    Life::Failed(_) | Life::Unstartable | Life::Interrupted
+                )
+            }) && !is_starting
+                && !is_repeated
+        };
+        jobs.names().filter(has_failed).map(str::to_owned).collect()
+    }
+
+    /// Makes a job that has ended wait for its turn again.
+    pub(super) fn forget(&mut self, job: &str) {
+        self.attempts.remove(job);
     }
 
     fn is_met(&self, dependency: &Dependency, containers: &[Container]) -> bool {
@@ -158,7 +192,7 @@ fn a_failure_holds_up_only_the_services_that_wait_for_it() {
         let containers = [("db", db), ("migration", migration), ("seed", seed)]
             .map(|(service, life)| Container::example(service, life, &[]));
         let now = Duration::from_secs(second);
-        let due = starts.take_due(&containers, now);
+        let due = starts.take_due(&containers, now, |_| true);
         assert_eq!(due, expected, "at {second} s");
         due.iter().for_each(|it| starts.ended(it, true, now));
     }

@@ -122,8 +122,10 @@ impl History {
     }
 
     fn is_ended_job(&self, container: &Container) -> bool {
-        matches!(container.life, Life::Completed | Life::Failed(_))
-            && !self.servers.contains(&container.service)
+        matches!(
+            container.life,
+            Life::Completed | Life::Failed(_) | Life::Interrupted
+        ) && !self.servers.contains(&container.service)
     }
 }
 
@@ -151,9 +153,12 @@ impl Front<'_> {
         let (recovering, others): (Vec<&Container>, Vec<&Container>) =
             (members.iter()).partition(|it| self.is_recovering(it, seen, history));
         let own = Vec::from_iter(others.iter().filter(|it| it.service == self.service));
-        let waits = own
-            .iter()
-            .any(|it| matches!(it.life, Life::Created | Life::Unstartable));
+        let waits = own.iter().any(|it| {
+            matches!(
+                it.life,
+                Life::Created | Life::Unstartable | Life::Interrupted
+            )
+        });
         let checked = members
             .iter()
             .find(|it| it.life == Life::Running(Health::Starting));
@@ -223,7 +228,7 @@ impl Front<'_> {
 pub(super) struct Watch<'a> {
     fronts: Vec<Front<'a>>,
     history: History,
-    outcomes: Outcomes,
+    outcomes: Outcomes<'a>,
     last_at: Duration,
     has_worked: bool,
     /// For how long fronts have failed while none has worked.
@@ -351,9 +356,11 @@ impl<'a> Watch<'a> {
         found.map(|it| it.0.service.to_owned()).collect()
     }
 
-    /// Services that run but have never worked would fail on the standby too, and each failover interrupts them.
-    pub(super) fn gives_up(&self) -> bool {
-        let may_be_local = self.has_worked || self.fronts.iter().all(|it| !it.has_started);
+    /// Services that run but have never worked would fail on the standby too, and each failover interrupts them. A
+    /// standby would not repeat a failed job either.
+    pub(super) fn gives_up(&self, failed_jobs: &[String]) -> bool {
+        let has_none_started = self.fronts.iter().all(|it| !it.has_started);
+        let may_be_local = self.has_worked || has_none_started && failed_jobs.is_empty();
         may_be_local && self.failed_for >= FAILURE_MAX
     }
 }

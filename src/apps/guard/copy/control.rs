@@ -8,19 +8,20 @@ use rand_core::{OsRng, RngCore};
 use rustix::process::{Signal, getpid, kill_process};
 use std::fs::{self, File};
 use std::os::fd::AsRawFd;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 use synod_agent::{Agent, Info};
-use synod_api::types::{CopyStatus, VolumeSnapshot};
+use synod_api::types::{CopyStatus, ServiceOutcomes, SnapshotAuthor, VolumeSnapshot};
 use synod_client::{Address, Hash};
+use synod_compose::paths::RETRIES;
 use synod_mount::Served;
 use synod_net::application::Certificate;
 use synod_net::application::control::{Action, Request};
 use synod_session::opening::Scope;
 use synod_volume::recovery::Source;
-use synod_volume::{Access, Volume};
+use synod_volume::{Access, Author, Snapshot, Volume};
 
 const PAUSE_MIN: Duration = Duration::from_millis(250);
 const PAUSE_MAX: Duration = Duration::from_secs(10);
@@ -185,18 +186,18 @@ impl Control {
             status.compose_hash = Hash(info.compose_hash).to_string();
             (status.counter, status.owner) = (counter.clone(), owner.map(|it| it.to_string()));
         }
-        let shown = |it: &synod_volume::Snapshot| VolumeSnapshot {
-            number: it.number,
-            time_s: it.time_s,
-            size_bytes: it.data_bytes,
-        };
         if let Some(served) = self.served() {
-            status.snapshots = served.with(|it| it.snapshots().iter().map(shown).collect());
+            status.snapshots = served.with(|it| describe_snapshots(it));
         }
     }
 
     /// Carries out a request if the owner has signed it for this copy. `may_run` is false for a frozen program.
-    pub(super) fn accept(&self, request: &Request, may_run: bool) -> Result<String, Refusal> {
+    pub(super) fn accept(
+        &self,
+        request: &Request,
+        may_run: bool,
+        services: &ServiceOutcomes,
+    ) -> Result<String, Refusal> {
         let identity = self
             .identity
             .get()
@@ -215,7 +216,7 @@ impl Control {
             ));
         }
         tracing::info!("the application owner has requested this:\n  {line}");
-        self.carry_out(request.action, may_run)
+        self.carry_out(&request.action, may_run, services)
             .map_err(Refusal::NotNow)
     }
 
@@ -225,11 +226,16 @@ impl Control {
         self.served().is_some_and(|it| it.with(lacks))
     }
 
-    fn carry_out(&self, action: Action, may_run: bool) -> Result<String, String> {
+    fn carry_out(
+        &self,
+        action: &Action,
+        may_run: bool,
+        services: &ServiceOutcomes,
+    ) -> Result<String, String> {
         if self.served.get().is_some() && !may_run {
             return Err("This copy is frozen, and may have writes that the cluster lacks. Let it resume first.".to_owned());
         }
-        match action {
+        match *action {
             Action::Snapshot => {
                 let number = self
                     .served()
@@ -254,8 +260,30 @@ impl Control {
                 Ok("This copy starts again.".to_owned())
             }
             Action::CancelRestore => Err("This copy waits for no restore.".to_owned()),
+            Action::Retry(ref job) if services.failed_jobs.contains(job) => {
+                let written = fs::create_dir_all(RETRIES)
+                    .and_then(|()| fs::write(Path::new(RETRIES).join(job), ""));
+                written.map_err(|why| format!("This copy cannot pass the request on: {why}."))?;
+                Ok(format!("{job} runs again."))
+            }
+            Action::Retry(_) => Err("No job of that name waits for a retry.".to_owned()),
         }
     }
+}
+
+fn describe_snapshots(volume: &Volume) -> Vec<VolumeSnapshot> {
+    let author = |it| match it {
+        Author::Unknown => SnapshotAuthor::Unknown,
+        Author::Restore => SnapshotAuthor::Restore,
+        Author::Version(hash) => SnapshotAuthor::Version(Hash(hash).to_string()),
+    };
+    let describe = |it: &Snapshot| VolumeSnapshot {
+        number: it.number,
+        time_s: it.time_s,
+        size_bytes: it.data_bytes,
+        written_by: volume.author_before_upgrade(it.number).map(author),
+    };
+    volume.snapshots().iter().map(describe).collect()
 }
 
 fn folder(disk: &File) -> PathBuf {

@@ -149,6 +149,7 @@ fn describe(status: &Status) -> String {
         state,
         details: details.lines().map(str::to_owned).collect(),
         services: status.outcomes(),
+        release: env!("CARGO_PKG_VERSION").to_owned(),
         ..CopyStatus::default()
     };
     status.control.describe(&mut copy);
@@ -163,7 +164,10 @@ async fn carry_out(status: &Status, body: Incoming) -> (StatusCode, String) {
             "The body is not a request. Use `synod app`.".to_owned(),
         );
     };
-    match status.control.accept(&request, status.may_run()) {
+    match status
+        .control
+        .accept(&request, status.may_run(), &status.outcomes())
+    {
         Ok(text) => (StatusCode::ACCEPTED, text),
         Err(control::Refusal::NotSigned(why)) => (StatusCode::FORBIDDEN, why.to_owned()),
         Err(control::Refusal::NotNow(why)) => (StatusCode::CONFLICT, why),

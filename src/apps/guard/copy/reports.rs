@@ -54,6 +54,7 @@ fn describe(status: &Status, name: &str) -> CopyReport {
         claims_lease: has_taken_over || is_blocked_start || status.has_lease(),
         bucket_stuck: status.warning().is_some(),
         checkpoint_overdue: status.is_checkpoint_overdue(),
+        job_failed: !status.outcomes().failed_jobs.is_empty(),
     }
 }
 

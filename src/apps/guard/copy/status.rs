@@ -198,7 +198,7 @@ impl Status {
         lock(&self.shared).warning = Some(warning);
     }
 
-    pub(super) fn warning(&self) -> Option<String> {
+    pub(crate) fn warning(&self) -> Option<String> {
         let read = lock(&self.shared).warning.clone()?;
         read()
     }

@@ -5,6 +5,7 @@ use super::freezer::Freezer;
 use super::process::{self, WaitingRunner};
 use super::requests::Requests;
 use super::standbys::Standbys;
+use crate::application;
 use crate::copy::Replication;
 use crate::copy::session::Session;
 use crate::copy::status::Phase;
@@ -16,6 +17,7 @@ use crate::volume::{Engine, Mounted};
 use std::ops::ControlFlow;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
+use synod_agent::Agent;
 use synod_api::types::CopyState;
 use synod_volume::failover::Event;
 use tokio::time::{sleep, timeout};
@@ -59,9 +61,15 @@ pub(super) async fn supervise(
 ) -> Result<u8, Failure> {
     let requests = Requests::new(session, replication.lease);
     let mut driver = Driver::new(&requests, engine, replication);
-    let spawn = |_| WaitingRunner::spawn(options, session.gate.as_deref());
+    let (mut runner, mut compose_hash) = (None, None);
+    if replication.application().is_some() {
+        let info = async { anyhow::Ok(Agent::new(&options.socket)?.info().await?) };
+        compose_hash = Some(info.await?.compose_hash);
+        runner = Some(WaitingRunner::spawn(options, session.gate.as_deref())?);
+    }
     let supervisor = Supervisor {
-        runner: replication.application().map(spawn).transpose()?,
+        runner,
+        compose_hash,
         options,
         replication,
         session,
@@ -93,6 +101,8 @@ struct Supervisor<'a> {
     session: &'a Session,
     standbys: Standbys<'a>,
     runner: Option<WaitingRunner>,
+    /// The version of a whole application.
+    compose_hash: Option<[u8; 32]>,
 }
 
 impl Supervisor<'_> {
@@ -165,9 +175,18 @@ impl Supervisor<'_> {
         Err(Exit::Forked.with(HANDED_OVER))
     }
 
+    /// An application starts on another version's data only once a snapshot of that is committed.
+    fn is_version_admitted(&self, mounted: &Mounted) -> std::io::Result<bool> {
+        if self.compose_hash.is_none_or(|it| mounted.admit_version(it)) {
+            return Ok(true);
+        }
+        let is_stuck = self.session.status.warning().is_some();
+        application::report_snapshot(is_stuck).map(|()| false)
+    }
+
     async fn serve(&self, mounted: &Mounted, signals: &mut Signals) -> Result<u8, Failure> {
         let (status, options) = (&self.session.status, self.options);
-        while !status.may_run() {
+        while !(status.may_run() && self.is_version_admitted(mounted)?) {
             if let Ok(code) = timeout(POLL, signals.stop()).await {
                 return Ok(code);
             }

@@ -121,6 +121,11 @@ impl Mounted {
         self.served.with(|it| it.id())
     }
 
+    /// See [`Volume::admit_version`].
+    pub(crate) fn admit_version(&self, compose_hash: [u8; 32]) -> bool {
+        self.served.with(|it| it.admit_version(compose_hash))
+    }
+
     /// Like [`Self::confirm`], but it does not wait.
     pub(crate) fn probe(&self) {
         self.served.with(Volume::refresh);

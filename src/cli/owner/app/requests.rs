@@ -1,4 +1,4 @@
-//! `synod app snapshot`, `restore` and `approve`, which need the signature of the application's owner.
+//! `synod app snapshot`, `retry`, `restore` and `approve`, which need the signature of the application's owner.
 
 use super::copies::{self, Copies, Question, named};
 use crate::args::{flag, switch};
@@ -22,7 +22,7 @@ use synod_wire::key::{message_digest, signer as recover};
 
 const POLL: Duration = Duration::from_millis(100);
 
-pub(super) fn commands() -> [Command; 3] {
+pub(super) fn commands() -> [Command; 4] {
     let source = Arg::new("source")
         .value_name("SNAPSHOT")
         .required_unless_present("cancel")
@@ -44,6 +44,16 @@ pub(super) fn commands() -> [Command; 3] {
     .args([choice, options::yes_flag()]);
     [
         named("snapshot", "Take a volume snapshot (application owner)").arg(options::yes_flag()),
+        named(
+            "retry",
+            "Run a job again that has not succeeded (application owner)",
+        )
+        .arg(
+            Arg::new("service")
+                .value_name("SERVICE")
+                .required(true)
+                .help("The job"),
+        ),
         restore,
         approve,
     ]
@@ -87,6 +97,7 @@ pub(super) async fn run(name: &str, args: &ArgMatches) -> Result<()> {
     );
     match name {
         "snapshot" => owner.snapshot(&copies).await,
+        "retry" => owner.retry(&copies, options::text(args, "service")).await,
         "approve" => owner.approve(&copies).await,
         _ => match args.get_one("source") {
             Some(&Action::Restore(number)) => owner.restore(&copies, number).await,
@@ -172,7 +183,8 @@ impl<'a> Owner<'a> {
                 Ok(answer) if answer.code == 202 => text = answer.body,
                 Ok(answer) => bail!(plain(&format!("{name} has refused: {}", answer.body))),
                 // A copy may stop before its answer has left.
-                Err(Error::Unreachable(..)) if action != Action::Snapshot => {}
+                Err(Error::Unreachable(..))
+                    if matches!(request.action, Action::Restore(_) | Action::CancelRestore) => {}
                 Err(why) => return Err(why.into()),
             }
         }
@@ -223,6 +235,40 @@ impl<'a> Owner<'a> {
         self.wait(&format!("snapshot {number} is stored"), is_listed)
             .await?;
         say!("took snapshot {number}");
+        Ok(())
+    }
+
+    async fn retry(&self, copies: &Copies<'_>, job: &str) -> Result<()> {
+        let (holder, job) = (copies.holder()?, job.to_owned());
+        let before = &holder.1.services;
+        ensure!(
+            before.failed_jobs.contains(&job),
+            "{job} is no job that waits for a retry. See `synod app status`"
+        );
+        if self
+            .request(Action::Retry(job.clone()), &[holder])
+            .await?
+            .is_none()
+        {
+            return Ok(());
+        }
+        // `None` until the job has run again and ended.
+        let has_succeeded = |now: &Copies<'_>| {
+            let services = &now.0.iter().find(|it| it.0 == holder.0)?.1.services;
+            let has_failed = services.failed_jobs.contains(&job);
+            let has_ended = has_failed || !services.unconfirmed.contains(&job);
+            (services.retries > before.retries && has_ended).then_some(!has_failed)
+        };
+        let now = self
+            .wait(&format!("{job} has ended"), |now| {
+                has_succeeded(now).is_some()
+            })
+            .await?;
+        ensure!(
+            has_succeeded(&now) == Some(true),
+            "{job} has failed again. `synod app logs` shows its output"
+        );
+        say!("{job} has succeeded");
         Ok(())
     }
 

@@ -11,6 +11,7 @@ fn copy(state: CopyState) -> CopyReport {
         claims_lease: !matches!(state, Standby | Starting),
         bucket_stuck: false,
         checkpoint_overdue: false,
+        job_failed: false,
     }
 }
 

@@ -13,7 +13,7 @@ const ANSWER_BYTES_MAX: u64 = 1 << 20;
 const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What the owner asks guard to do.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Action {
     /// Take a volume snapshot.
@@ -22,6 +22,8 @@ pub enum Action {
     Restore(Option<u64>),
     /// Withdraw a request to restore.
     CancelRestore,
+    /// Run this job again, which has not succeeded.
+    Retry(String),
 }
 
 /// The body of `POST /request`.
@@ -38,11 +40,12 @@ pub struct Request {
 impl Request {
     /// The text that the owner signs.
     pub fn line(&self, app: Address, counter: &str) -> String {
-        let action = match self.action {
+        let action = match &self.action {
             Action::Snapshot => "take a snapshot".to_owned(),
             Action::Restore(Some(number)) => format!("stop for the restore of snapshot {number}"),
             Action::Restore(None) => "stop for a restore from the bucket".to_owned(),
             Action::CancelRestore => "cancel the restore".to_owned(),
+            Action::Retry(service) => format!("run the job {service} again"),
         };
         let challenges = self.challenges.join(",");
         format!(

@@ -124,7 +124,7 @@ fn side_services_and_jobs_are_only_conditions() {
     ] {
         assert_eq!(lab.site(LONG, &[80], PASSING, others), ("up", vec![8080]));
         assert_eq!(lab.conditions.len(), conditions);
-        assert!(!lab.watch.gives_up());
+        assert!(!lab.watch.gives_up(&[]));
     }
 }
 
@@ -150,7 +150,7 @@ fn one_published_service_neither_delays_nor_stops_another() {
             &[("web", PASSING, &[80]), ("admin", admin, listening)],
         );
         assert_eq!(found, (state, open.to_vec()));
-        assert!(!lab.watch.gives_up());
+        assert!(!lab.watch.gives_up(&[]));
     }
 }
 
@@ -159,7 +159,7 @@ fn a_copy_gives_up_only_after_a_long_failure_of_what_has_worked_or_cannot_start(
     let mut lab = Lab::new(SITE);
     let mut gives_up_after = |seconds, web| {
         lab.site(seconds, &[80], web, PASSING);
-        lab.watch.gives_up()
+        lab.watch.gives_up(&[])
     };
     assert!(!gives_up_after(LONG, FAILING));
     for _ in 0..2 {
@@ -171,7 +171,7 @@ fn a_copy_gives_up_only_after_a_long_failure_of_what_has_worked_or_cannot_start(
     let mut lab = Lab::new(SITE);
     for (job, gives_up) in [(PASSING, false), (EXITED, true)] {
         let found = lab.run(LONG, &[("proxy", Life::Created, &[]), ("job", job, &[])]);
-        assert_eq!((found.0, lab.watch.gives_up()), ("starting", gives_up));
+        assert_eq!((found.0, lab.watch.gives_up(&[])), ("starting", gives_up));
     }
 }
 
@@ -184,7 +184,7 @@ fn an_application_without_ports_is_up_while_a_service_works() {
         (EXITED, "unhealthy", true),
     ] {
         let found = lab.run(LONG, &[("worker", worker, &[]), ("job", EXITED, &[])]);
-        assert_eq!((found.0, lab.watch.gives_up()), (state, gives_up));
+        assert_eq!((found.0, lab.watch.gives_up(&[])), (state, gives_up));
     }
 }
 
@@ -212,7 +212,7 @@ fn a_recovery_delays_the_ports_and_is_neither_healthy_nor_a_failure() {
         lab.lock_file = Some(status);
         let found = lab.run(seconds, &[("web", PASSING, &[80]), ("db", db, listening)]);
         assert_eq!(found, (state, open.to_vec()));
-        assert!(!lab.watch.gives_up());
+        assert!(!lab.watch.gives_up(&[]));
     }
 }
 
