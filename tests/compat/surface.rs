@@ -10,6 +10,8 @@ use std::process::Command;
 use std::time::Duration;
 
 const COMMAND_LINE_KINDS: [&str; 3] = ["command", "flag", "variable"];
+/// What has gone since the last release. The changelog has the upgrade step for each.
+const REMOVED: [&str; 1] = ["flag synod deploy --no-snapshot"];
 
 /// The lines of the last release's surface, each split into its kind and the rest.
 fn surface() -> Vec<(String, String)> {
@@ -17,7 +19,8 @@ fn surface() -> Vec<(String, String)> {
     let file = format!("surface-{commit}.txt");
     let text = std::fs::read_to_string(crate::recorded(&file)).expect(&file);
     assert!(!text.is_empty(), "{file} is empty");
-    let lines = text.lines().map(|line| line.split_once(' ').unwrap());
+    let kept = text.lines().filter(|line| !REMOVED.contains(line));
+    let lines = kept.map(|line| line.split_once(' ').unwrap());
     Vec::from_iter(lines.map(|(kind, rest)| (kind.to_owned(), rest.to_owned())))
 }
 

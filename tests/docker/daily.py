@@ -103,7 +103,7 @@ def failed_upgrade(it, customer):
     customer.await_order()
     write(it, BAD)
     output = it.deploy(code=1)
-    for text in ('column "missing"', "took volume snapshot", "synod deploy --revert web", "synod app restore web"):
+    for text in ('column "missing"', "synod deploy --revert web", "synod app restore web"):
         assert text in output, output
     assert not WITHDRAWS.search(output) and "does not exist" in app(it, "logs", "migrate")
     assert WITHDRAWS.search(it.deploy("--revert=web"))

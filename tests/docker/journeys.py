@@ -96,7 +96,7 @@ def conditions(folder: Path) -> None:
     """Failing side services are shown, and keep no port closed. A port that leads nowhere is unhealthy."""
     with simulated.deployment(folder, PYTHON, copies=1) as it:
         it.write({"compose.yaml": SIDE_FAILURES})
-        it.deploy()
+        assert "synod app retry web job" in it.deploy(code=1)
         copy = it.copy_that_is("serving")
         assert fetch(it.address(copy), 8000)
 

@@ -26,6 +26,7 @@ CHECKS = {
     "conditions": "journeys.conditions",
     "restore": "journeys.restore",
     "files": "private_files.check",
+    "upgrades": "upgrades.check",
     "trial": "whole.trial",
     "access-levels": "access.levels",
     "access-full": "access.full",

@@ -73,14 +73,6 @@ class Deployment:
         self.plan, _, rest = output.partition("\n1/")
         return rest
 
-    def start(self, until_text: str, *flags: str) -> subprocess.Popen[str]:
-        """Returns the running command once it has printed this text."""
-        Path("deploy.toml").write_text(toml(self.file))
-        words = [str(self.program), "deploy", "--yes", f"--timeout={TIMEOUT_S}s", "--top-up", *flags]
-        child = subprocess.Popen(words, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
-        assert any(until_text in line for line in child.stdout or []), f"synod deploy has not said: {until_text}"
-        return child
-
     def announced(self, word: str) -> None:
         """A step that needs a person is allowed only if the last plan has named it."""
         tasks = [line for line in self.plan.splitlines() if line.startswith("by hand")]

@@ -12,7 +12,7 @@ import docker
 from deployment import FILES, Deployment
 from harness import application
 from harness.application import ask_notes
-from harness.tools import SYNOD, Json, children, run, until
+from harness.tools import SYNOD, Json, run, until
 from service import Service
 from workload import Workload, check_contains
 
@@ -56,18 +56,14 @@ class Notes(Workload):
         statuses = json.loads(self._deployment.synod("app", "status", "notes", "--json"))
         return {name: it["state"] for name, it in statuses.items()}
 
-    def snapshots(self) -> list[int]:
-        return [it["number"] for it in json.loads(self._deployment.synod("app", "snapshots", "notes", "--json"))]
+    def upgrade_snapshots(self) -> list[int]:
+        listed = json.loads(self._deployment.synod("app", "snapshots", "notes", "--json"))
+        return [it["number"] for it in listed if it.get("written_by")]
 
     def crash_serving_copy(self) -> None:
         (name,) = (name for name, state in self.states().items() if state == "serving")
         (file,) = (it for it in (FILES / docker.PROJECTS).glob("*/pid") if it.parent.name.rpartition("-")[0] == name)
         os.kill(int(file.read_text()), signal.SIGKILL)
-
-    def signal_copies(self, number: int) -> None:
-        for file in (FILES / docker.PROJECTS).glob("*/pid"):
-            for guard in children(int(file.read_text())):
-                os.kill(guard, number)
 
     def approve(self) -> None:
         """Signs one line. Guard lists the newest data first."""

@@ -89,39 +89,16 @@ def remove_host(world: World, rng: Random) -> None:
 
 
 def rotate_keys(world: World, _: Random) -> None:
+    before = set(world.notes.upgrade_snapshots() if world.notes else ())
     world.deployment.file["kms-epoch"] += 1
     # The application's copies start again with new keys, so none has survived the cold start.
     world.deployment.apply("--restart-all", code=3 if world.notes else 0)
     world.deployment.announced("Reboot")
     if world.notes:
-        (number,) = re.findall(r"Took volume snapshot (\d+) of notes", world.deployment.plan)
         world.notes.approve()
         world.deployment.apply()
-        assert int(number) in world.notes.snapshots(), f"volume snapshot {number} has not survived the rotation"
+        assert set(world.notes.upgrade_snapshots()) > before, "the rotation has taken no snapshot, or has lost one"
     # A rotation is a cold start, which only the running copy can accept.
-    world.guestbook.check()
-    world.reboot_guests()
-
-
-def rotate_keys_without_application(world: World, _: Random) -> None:
-    """A snapshot from three hours ago is too old to be the way back from the upgrade."""
-    deployment, notes = world.deployment, world.notes
-    assert notes
-    deployment.file["kms-epoch"] += 1
-    with deployment.start("Took volume snapshot", "--restart-all") as first:
-        first.kill()
-    file = FILES / "apps/notes/state.json"
-    journal = json.loads(file.read_text())
-    journal["application"]["rotation_snapshot"]["time_s"] -= 3 * 60 * 60
-    file.write_text(json.dumps(journal))
-    notes.signal_copies(signal.SIGSTOP)
-    with deployment.start("no copy of notes serves", "--restart-all") as second:
-        notes.signal_copies(signal.SIGCONT)
-        output, _ = second.communicate()
-    assert second.returncode == 1 and "pass --no-snapshot" in output, output[-1500:]
-    deployment.apply("--restart-all", "--no-snapshot", code=3)
-    notes.approve()
-    deployment.apply()
     world.guestbook.check()
     world.reboot_guests()
 
@@ -326,7 +303,8 @@ def lose_every_disk(world: World) -> None:
     for disk in [*FILES.glob("simulator/vms/*/data"), *FILES.glob("simulator/docker/*")]:
         shutil.rmtree(disk)
     # A scheduled backup may have followed this one.
-    assert "notes WAITS for an approval" in deployment.apply("--restore=last.backup", "--discard-newer-writes")
+    output = deployment.apply("--restore=last.backup", "--discard-newer-writes", code=3)
+    assert "notes WAITS for an approval" in output
     assert "app notes" in run(deployment.program, "check", f"--deployment={FILES}", code=1, with_errors=True)
     world.notes.approve()
     world.notes.services[0].start()
@@ -388,7 +366,6 @@ TABLE = [
     Operation(damage_disks, interrupts=EVERYONE),
     Operation(blackout, interrupts=EVERYONE),
     Operation(full_restart, interrupts=EVERYONE),
-    Operation(rotate_keys_without_application, interrupts=EVERYONE, is_random=False),
     Operation(lose_writes, interrupts=EVERYONE, is_random=False),
 ]
 ALL = {it.run.__name__: it for it in TABLE}

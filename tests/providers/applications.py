@@ -20,7 +20,7 @@ from cli import Fault
 from guest import Cvm
 from harness import seaweedfs
 from harness.application import NOTES, ask_notes
-from harness.tools import OWNER, OWNER_KEY, ROOT, SYNOD, Json, Refused, request, run, running, toml, until
+from harness.tools import OWNER_KEY, ROOT, SYNOD, Json, Refused, request, run, running, toml, until
 from programs import FOUNDRY, sha256
 from rehearsal import Site
 
@@ -197,7 +197,7 @@ def merged_files(site: Site) -> None:
 
 
 def wrong_bucket(site: Site) -> None:
-    """A bucket with a mistyped prefix works, but lacks the data. An upgrade without a snapshot needs consent."""
+    """A bucket with a mistyped prefix works, but lacks the data. Guard takes an upgrade's snapshot."""
     os.environ["PATH"] += f":{ROOT}/target/seaweedfs/bin"
     Path("bucket.key").write_text(f"{seaweedfs.KEY_ID}:{seaweedfs.SECRET}")
     url = f"https://rpc1.test:{gateway.BUCKET_PORT}/{seaweedfs.NAME}/notes"
@@ -217,14 +217,13 @@ def wrong_bucket(site: Site) -> None:
             site.deploy()
             assert ask_notes()["notes"] == ["kept"]
             write_notes(site, version=2)
-            with patch.dict(site.keys, owner=OWNER):
-                site.refuses("--no-snapshot", "--unsigned")
-            assert "took volume snapshot" not in site.deploy("--no-snapshot")
+            site.deploy()
+            assert any(it["written_by"] for it in json.loads(synod(site, "app", "snapshots", "notes", "--json")))
             assert [it.boots for it in copies(site, "notes")] == [2, 2]
 
 
 def conflicting_files(site: Site) -> None:
-    """An upgrade fails if its files would overwrite what a service has written."""
+    """A changed file of a writable mount is refused, and a deleted one stays in the application."""
 
     def send(text: str) -> None:
         Path("data/notes").write_text(text)
@@ -238,8 +237,9 @@ def conflicting_files(site: Site) -> None:
     with connected("notes"):
         assert ask_notes("written")["notes"] == ["first", "written"]
         send("second\n")
-        assert "were not applied" in site.deploy(code=1)
-        site.deploy("--revert=notes")
+        site.refuses("synod app cp")
+        Path("data/notes").unlink()
+        site.deploy()
         assert ask_notes()["notes"] == ["first", "written"]
 
 

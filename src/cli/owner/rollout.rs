@@ -31,9 +31,8 @@ pub(super) fn command() -> Command {
             switch("recover", "Rebuild a cluster that has lost most of its disks, from the latest log that remains")
                 .conflicts_with_all(["init", "stop", "revert"]),
             options::discard_flag().requires("loss"),
-            flag("revert", "APP", "After a failed upgrade, return this application to the version that last served")
+            flag("revert", "APP", "Return this application to the version before its last upgrade, and keep its data")
                 .conflicts_with_all(["init", "stop", "restore"]),
-            switch("no-snapshot", "Upgrade applications without first taking a volume snapshot to go back to"),
             flag("absent", "CVM", "Declare these CVMs lost: names with commas, or `all` for each that is gone from its host").action(ArgAction::Append),
             flag("readopt", "NODE", "Adopt this node's CVM again after it left or was deactivated").action(ArgAction::Append).value_parser(synod_input::integer),
             rotate::earlier_root_flag(),
@@ -94,7 +93,6 @@ pub(super) async fn run(args: &ArgMatches, parse_guard: ParseGuard) -> Result<()
             .get_one::<String>("revert")
             .map(|it| synod_input::key(it)),
         discards_newer_writes: args.get_flag(options::DISCARD_NEWER),
-        skips_snapshot: args.get_flag("no-snapshot"),
         absent: all::<String>(args, "absent")
             .iter()
             .flat_map(|it| synod_input::list(it))

@@ -14,13 +14,13 @@ mod observe;
 mod plan;
 mod release;
 mod site;
-mod snapshot;
 mod state;
 mod summary;
 #[cfg(test)]
 mod tests;
 mod upgrade;
 mod urls;
+mod versions;
 
 pub(crate) use site::Site;
 
@@ -43,6 +43,7 @@ use synod_chain::pinned::Pinned;
 use synod_command::output::{told, warn};
 use synod_command::owner::confirmed;
 use synod_command::say;
+use upgrade::Revert;
 
 /// What a team needs of the cluster's folder. The first three are required.
 const CLIENT_FILES: [&str; 5] = [
@@ -52,13 +53,6 @@ const CLIENT_FILES: [&str; 5] = [
     following::POLICY,
     "rpc-ca.pem",
 ];
-
-/// Marks a failed upgrade that is to be taken back.
-#[derive(Debug, thiserror::Error)]
-#[error(
-    "the upgrade has failed, and the old version serves again. Correct your files before the next run"
-)]
-struct Revert;
 
 impl Site<'_> {
     /// Copies the files of somebody else's cluster into this deployment's folder, so that all commands take that.
@@ -120,20 +114,19 @@ impl Site<'_> {
                 .try_for_each(summary::show_preview);
         }
         let cluster = Published::open(&self.folder.path)?;
+        let mut failures = Vec::new();
         let apps = match self.options.accepts_loss() {
-            true => self.after_loss(&cluster, wallet.as_deref()).await?,
+            true => {
+                self.after_loss(&cluster, wallet.as_deref(), &mut failures)
+                    .await?
+            }
             false => Vec::from_iter(&self.spec.applications),
         };
         if let Some(name) = &self.options.revert {
             let app = apps.iter().find(|it| it.name == *name);
             let app = app.with_context(|| format!("--revert: the file has no [app.{name}]"))?;
-            Box::pin(self.deploy(app, &cluster, &mut wallet, Version::LastServed)).await?;
-            say!(
-                "Your files may still have the failed version. To undo its writes too, see: synod app snapshots {name}"
-            );
-            return Ok(());
+            return Box::pin(self.deploy(app, &cluster, &mut wallet, Version::Earlier)).await;
         }
-        let mut failures = Vec::new();
         for app in apps {
             let Err(why) = self.converge_one(app, &cluster, &mut wallet).await else {
                 continue;
@@ -182,7 +175,7 @@ impl Site<'_> {
         );
         let result = Box::pin(self.deploy(app, cluster, wallet, Version::OfFile)).await;
         if result.as_ref().is_err_and(|why| why.is::<Revert>()) {
-            Box::pin(self.deploy(app, cluster, wallet, Version::LastServed)).await?;
+            Box::pin(self.deploy(app, cluster, wallet, Version::Earlier)).await?;
         }
         result
     }
@@ -214,7 +207,7 @@ impl Site<'_> {
         let facts = application.observe(&at).await?;
         let steps = match version {
             Version::OfFile => plan::plan(&facts),
-            Version::LastServed => plan::plan_revert(&facts),
+            Version::Earlier => plan::plan_revert(&facts),
         };
         let stops_copy = |it: &Step| matches!(it, Step::Update(_) | Step::Delete(_));
         ensure!(
@@ -227,8 +220,13 @@ impl Site<'_> {
         }
         application.check_plan(&facts).await?;
         admission::check(&application, facts.admission.as_ref())?;
-        let quota = admission::describe_quota(cluster, facts.admission.as_ref()).await?;
-        let cost = summary::show(&application, &steps, &quota, at.fee_wei().await?)?;
+        let mut notes = admission::describe_quota(cluster, facts.admission.as_ref()).await?;
+        let mut reverted = Vec::new();
+        if version == Version::Earlier {
+            reverted = application.describe_revert().await?;
+            notes.extend(reverted.iter().map(|it| format!("revert     {it}")));
+        }
+        let cost = summary::show(&application, &steps, &notes, at.fee_wei().await?)?;
         if options.plan_only {
             return Ok(());
         }
@@ -237,23 +235,16 @@ impl Site<'_> {
             .payer(&application, &at, (&steps, &cost), wallet.take())
             .await?;
         application.wallet = payer.signer.as_ref().map(|it| Arc::clone(&it.wallet));
-        if steps.iter().any(stops_copy) {
-            application.check_approver().await?;
-        }
         let applied = application.apply(&mut payer, &steps).await;
         *wallet = payer.signer.map(|it| it.wallet);
         match applied {
-            Ok(()) => summary::show_state(&application).await,
-            Err(why) if why.is::<Paused>() && version == Version::LastServed => Err(why.context(format!(
-                "To go on, run `synod deploy --revert {}`, because the compose file still has the failed version",
-                app.name
-            ))),
-            Err(why) if why.is::<Paused>() => Err(why),
-            Err(why) => match application.explain_failure(&why).await {
-                Ok(true) => Err(Revert.into()),
-                Ok(false) | Err(_) => Err(why),
-            },
+            Ok(()) => summary::show_state(&application).await?,
+            Err(why) => return Err(application.conclude(why).await),
         }
+        for line in reverted {
+            say!("{line}");
+        }
+        Ok(())
     }
 
     /// Opens the key that the steps need, and asks for the owner's consent.
@@ -280,7 +271,7 @@ impl Site<'_> {
             "the contract owner's balance does not cover the plan. Fund {} first",
             self.owner
         );
-        let has_agreed = application.version == Version::LastServed && options.revert.is_none();
+        let has_agreed = application.version == Version::Earlier && options.revert.is_none();
         confirmed(
             "Continue?",
             options.never_asks || has_agreed || steps == [Step::AwaitService],
@@ -296,8 +287,14 @@ impl Site<'_> {
     }
 
     /// Returns the applications that have lost every CVM, and so get new ones in this run. The others are left alone,
-    /// because a copy may hold the only newest data. They need no compose file either.
-    async fn after_loss(&self, cluster: &Published, wallet: Option<&Wallet>) -> Result<Vec<&App>> {
+    /// because a copy may hold the only newest data. They need no compose file either. Each of them that does not serve
+    /// adds to `failures`.
+    async fn after_loss(
+        &self,
+        cluster: &Published,
+        wallet: Option<&Wallet>,
+        failures: &mut Vec<anyhow::Error>,
+    ) -> Result<Vec<&App>> {
         let mut lost = Vec::new();
         let (mut remaining, journals) = (Vec::new(), journal::of_applications(self.folder));
         let (addresses, wallet) = (
@@ -334,11 +331,13 @@ impl Site<'_> {
                 say!("app        {}: {why:#}", app.name);
             }
             match found.filter(|all| all.iter().all(|it| it.1 != Presence::Running)) {
-                Some(found) => summary::show_down(&app.name, &found)?,
+                Some(found) => failures.push(summary::down(&app.name, &found)),
                 None => remaining.push((app.name.as_str(), address)),
             }
         }
-        summary::show_waiting(self, &remaining).await?;
+        for (name, address) in remaining {
+            failures.extend(summary::await_survivor(self, name, address).await.err());
+        }
         Ok(lost)
     }
 

@@ -174,27 +174,17 @@ pub(super) struct Application {
     /// Set from the start of an upgrade until a version serves.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub upgrade: Option<Upgrade>,
-    /// The last volume snapshot that was taken while the nodes still accepted the old KMS root.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub rotation_snapshot: Option<RotationSnapshot>,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct RotationSnapshot {
-    pub new_root: String,
-    /// By this machine's clock, because the host sets that of the copy.
-    pub time_s: u64,
-}
-
-/// How an application was before its upgrade.
+/// A change of an application's version that has not succeeded yet.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(super) struct Upgrade {
-    /// The number and the Unix time of the last volume snapshot that the new version has not touched.
-    pub snapshot: Option<(u64, u64)>,
-    /// The services that had failed already, and so do not count against the new version.
+    /// The services that had failed already. They do not count against the new version, unless they are jobs or have a
+    /// health check.
     pub failed: Vec<String>,
-    /// Whether the new version may have run on the data.
-    pub has_run: bool,
+    /// The owner has rejected the version that last served, so the way back is the one before that.
+    #[serde(default)]
+    pub rejects_served: bool,
 }
 
 #[derive(Clone, Serialize, Deserialize)]

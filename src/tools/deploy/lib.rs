@@ -291,8 +291,6 @@ async fn converge<'a>(
     let never_asks = options.never_asks;
     let question = restore::question(options);
     confirmed(question, never_asks || steps == [Step::Publish])?;
-    let approver = signer.as_ref().map(|it| &*it.wallet);
-    site.snapshot_before_rotation(&steps, approver).await?;
     prepare(&mut cluster)?;
     let mut run = apply::Run {
         cluster,

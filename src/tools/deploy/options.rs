@@ -21,10 +21,8 @@ pub struct Options<'a> {
     pub recovers: bool,
     /// Restore or recover although newer writes may still exist.
     pub discards_newer_writes: bool,
-    /// The application that goes back to the version which last served.
+    /// The application that goes back to the version before its last upgrade.
     pub revert: Option<String>,
-    /// Upgrade applications without taking a volume snapshot first.
-    pub skips_snapshot: bool,
     /// The names of CVMs that the user confirms are lost, or `all`.
     pub absent: Vec<String>,
     /// Nodes whose CVM is adopted again after it left or was deactivated.

@@ -20,6 +20,7 @@ const REPORT_DELAY: Duration = Duration::from_secs(3);
 
 impl Application<'_> {
     pub(super) async fn apply(&mut self, payer: &mut Payer<'_>, steps: &[Step]) -> Result<()> {
+        self.begin_upgrade().await?;
         self.prepare(steps)?;
         let mut previous = None;
         for (number, step) in (1..).zip(steps) {

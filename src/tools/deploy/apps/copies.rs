@@ -10,10 +10,11 @@ use crate::plan::Restarts;
 use crate::provider::VARIABLES;
 use crate::wait::{Paused, until};
 use anyhow::{Context, Result, anyhow, bail, ensure};
+use std::io::ErrorKind;
 use std::time::{Duration, Instant};
 use synod_api::types::{CopyState, CopyStatus};
 use synod_command::output::{plain, told, warn};
-use synod_net::application::ca_file;
+use synod_net::application::{Error, ca_file};
 
 pub(super) const CA: &str = "ca.pem";
 /// The KMS root under which `CA` was made.
@@ -105,9 +106,20 @@ impl Application<'_> {
         let address = self.address()?;
         self.save()?;
         self.write_address(&address)?;
+        let error = vm.boot_error.clone().filter(|it| !it.is_empty());
         let answer = address.status(&cvm.name).await.map(|it| it.0);
+        // Docker accepts a connection before guard listens, and then resets it.
+        let answer = answer.map_err(|why| match why.downcast_ref() {
+            Some(Error::Unreachable(_, cause))
+                if cause.kind() == ErrorKind::ConnectionReset
+                    && error.is_none()
+                    && !vm.is_stopped() =>
+            {
+                anyhow!("the copy is booting")
+            }
+            _ => why,
+        });
         answer.with_context(|| {
-            let error = vm.boot_error.filter(|it| !it.is_empty());
             let advice = error.unwrap_or_else(|| match self.spec.provider {
                 Kind::Simulator => format!(
                     "If this lasts, read its application.log in {}/simulator/vms",
@@ -236,7 +248,6 @@ impl Application<'_> {
     pub(super) async fn update(&mut self, mut hosts: Vec<u64>) -> Result<()> {
         // This can take half an hour, after which the roles may have changed.
         self.before_boot(hosts[0]).await?;
-        self.begin_upgrade().await?;
         while !hosts.is_empty() {
             let mut found = Vec::new();
             for &host in &hosts {
@@ -297,12 +308,6 @@ impl Application<'_> {
     async fn restart(&mut self, host: u64) -> Result<()> {
         let (fingerprint, cvm) = (self.before_boot(host).await?, self.cvm(host).clone());
         let before = self.before_stop(&cvm).await?;
-        match &before {
-            Some(status) if status.is_mounted => {
-                self.snapshot_before_stop(&cvm.name, status).await?
-            }
-            Some(_) | None => {}
-        }
         self.cvm(host).runs = None;
         self.save()?;
         self.provider.update(&cvm, &self.release)?;
@@ -394,12 +399,6 @@ impl Application<'_> {
             )
         };
         let status = self.before_stop(&cvm).await.with_context(advice)?;
-        let is_old =
-            |it: &&CopyStatus| it.is_mounted && it.compose_hash != self.release.hash.to_string();
-        if let Some(status) = status.as_ref().filter(is_old) {
-            self.begin_upgrade().await?;
-            self.snapshot_before_stop(name, status).await?;
-        }
         let stopped = self.provider.stop(&cvm, app);
         // `--absent` refuses a copy that has the volume mounted.
         stopped.with_context(|| match status.is_some_and(|it| it.is_mounted) {

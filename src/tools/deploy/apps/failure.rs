@@ -19,6 +19,8 @@ pub(super) struct Failure {
     reason: String,
     /// It is empty if guard itself has failed.
     services: Vec<String>,
+    /// Those of them that run again only if the owner asks.
+    jobs: Vec<String>,
 }
 
 impl Failure {
@@ -30,10 +32,11 @@ impl Failure {
         starts: usize,
     ) -> Option<Self> {
         let (found, is_ready) = (&status.services, status.state.is_ready());
-        // Without an upgrade, a failed service matters only if the copy names it as the reason for not serving.
+        // A failed service always matters if it is a job, has a health check, or is the copy's reason for not serving.
         let first_word = status.details.first().and_then(|it| it.split(' ').next());
         let counts = |name: &&String| {
-            !is_ready && first_word == Some(name)
+            found.unconfirmed.contains(name)
+                || !is_ready && first_word == Some(name)
                 || upgrade.is_some_and(|it| !it.failed.contains(name))
         };
         let unreachable = found.unreachable.iter().filter(|_| upgrade.is_some());
@@ -43,6 +46,7 @@ impl Failure {
                 .iter()
                 .filter(counts)
                 .chain(unreachable)
+                .chain(&found.failed_jobs)
                 .cloned(),
         );
         // One restart of guard may be due to the network.
@@ -51,7 +55,7 @@ impl Failure {
             && (status.details.iter().any(|it| it == GUARD_HAS_FAILED)
                 || upgrade.is_some() && status.is_mounted);
         let services = Vec::from_iter(services);
-        (keeps_exiting || !services.is_empty()).then(|| Self {
+        (keeps_exiting || found.is_snapshot_stuck || !services.is_empty()).then(|| Self {
             copy: copy.to_owned(),
             reason: match status.details.join(". ") {
                 details if !details.is_empty() => details,
@@ -59,18 +63,8 @@ impl Failure {
                 _ => format!("{} keeps failing", services.join(" and ")),
             },
             services,
+            jobs: found.failed_jobs.clone(),
         })
-    }
-
-    /// The failure of a new version that runs on the files of an earlier one.
-    pub(super) fn of_conflicts(copy: &str, status: &CopyStatus) -> Option<Self> {
-        let volumes = &status.services.conflicts;
-        let reason = format!(
-            "your changes to the files of {} were not applied, because they would overwrite what a service has \
-             written. Undo them, or mount those files with :ro (docs/applications/files.md)",
-            volumes.join(" and ")
-        );
-        (!volumes.is_empty()).then(|| Self::of_guard(copy, reason))
     }
 
     /// A failure whose cause is in guard's own log.
@@ -79,7 +73,13 @@ impl Failure {
             copy: copy.to_owned(),
             reason,
             services: Vec::new(),
+            jobs: Vec::new(),
         }
+    }
+
+    /// The first job that waits for the owner.
+    pub(super) fn job(&self) -> Option<&str> {
+        self.jobs.first().map(String::as_str)
     }
 
     /// Prints the last lines of the failed services, or else of guard, or else how to get them.
@@ -152,10 +152,23 @@ fn only_an_upgrade_is_failed_by_a_side_service_and_only_by_one_that_worked() {
 }
 
 #[test]
-fn files_that_were_not_applied_fail_a_version() {
-    let mut status = CopyStatus::default();
-    assert!(Failure::of_conflicts("a", &status).is_none());
-    status.services.conflicts.push("web-conf".to_owned());
-    let failure = Failure::of_conflicts("a", &status).unwrap();
-    assert!(failure.to_string().contains("web-conf"), "{failure}");
+fn a_job_a_health_check_or_a_stuck_snapshot_fails_any_run() {
+    let job = || vec!["job".to_owned()];
+    let mut statuses = [(); 4].map(|()| CopyStatus {
+        state: CopyState::Serving,
+        ..CopyStatus::default()
+    });
+    let [waiting, held, failing, stuck] = statuses.each_mut().map(|it| &mut it.services);
+    (waiting.unconfirmed, held.failed_jobs) = (job(), job());
+    (failing.unconfirmed, failing.failed, stuck.is_snapshot_stuck) = (job(), job(), true);
+    let had_failed = Upgrade {
+        failed: job(),
+        ..Upgrade::default()
+    };
+    for upgrade in [None, Some(&had_failed)] {
+        let fails = statuses
+            .each_ref()
+            .map(|it| Failure::of("a", it, upgrade, 1).is_some());
+        assert_eq!(fails, [false, true, true, true]);
+    }
 }

@@ -10,6 +10,7 @@ use crate::provider::Unreachable;
 use crate::{journal, kms, payer};
 use anyhow::{Context, Result, ensure};
 use std::collections::BTreeSet;
+use synod_api::types::{CopyState, CopyStatus};
 use synod_chain::ChainError;
 use synod_chain::pinned::{Entry, Pinned, created_address};
 
@@ -89,6 +90,13 @@ impl Application<'_> {
         Ok(facts)
     }
 
+    /// Whether this copy serves the planned version, with its jobs done and its health checks passing.
+    pub(super) fn is_served_by(&self, status: &CopyStatus) -> bool {
+        status.state == CopyState::Serving
+            && status.compose_hash == self.release.hash.to_string()
+            && status.services.unconfirmed.is_empty()
+    }
+
     /// A host may run an earlier file than the journal says, and the clients' files may be missing.
     async fn compare_with_copies(&mut self, address: &AppAddress, facts: &mut Facts) -> Result<()> {
         let (statuses, hash) = (address.statuses().await, self.release.hash.to_string());
@@ -102,8 +110,12 @@ impl Application<'_> {
         }
         let is_published =
             AppAddress::read(&self.folder.path).is_ok_and(|it| it.as_ref() == Some(address));
-        facts.has_served =
-            self.record().has_served && is_published && self.folder.read(copies::CA)?.is_some();
+        let is_served = statuses.values().flatten().any(|it| self.is_served_by(it));
+        facts.has_served = is_served
+            && self.record().upgrade.is_none()
+            && self.record().has_served
+            && is_published
+            && self.folder.read(copies::CA)?.is_some();
         Ok(())
     }
 

@@ -20,7 +20,7 @@ pub(super) struct Facts {
     pub copies: BTreeMap<u64, Copy>,
     /// The names of its CVMs on hosts that have left the file.
     pub retired: Vec<String>,
-    /// Whether it has served since its last change.
+    /// Whether it has served since its last change, and still does.
     pub has_served: bool,
 }
 
@@ -82,7 +82,7 @@ pub(super) fn plan(facts: &Facts) -> Vec<Step> {
     steps
 }
 
-/// Withdraws the failed version's hash before the wait, because the old version may need a restore before it serves.
+/// Withdraws the rejected version's hash before the wait, because the old version may need a restore before it serves.
 pub(super) fn plan_revert(facts: &Facts) -> Vec<Step> {
     let mut steps = plan(facts);
     if facts.retired.is_empty() {

@@ -2,6 +2,7 @@
 
 use super::env_file::{self, Variables};
 use super::site::Site;
+use super::versions::{Recorded, Slot};
 use crate::file::{self, App, Spec};
 use crate::journal::Folder;
 use crate::manifest::{self, Keys};
@@ -10,24 +11,20 @@ use crate::protect::ingress::Domains;
 use crate::release::{self, Release};
 use crate::{Published, following, secrets};
 use anyhow::{Context, Result, anyhow, ensure};
-use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use synod_attest::variables::{HASHES_OPTION, SECRET_VARIABLE};
-use synod_audit::compose::application::client::{Client, Kind};
-use synod_audit::compose::application::layout::INSTALLER;
-use synod_audit::compose::application::outer;
 use synod_audit::compose::{self, Logs};
 use synod_bucket::{Credentials, Location};
 use synod_chain::Roots;
 use synod_chain::pinned::Entry;
+use synod_compose::Application;
 use synod_compose::variables::{GATEWAY_DOMAIN, REGISTRY_LOGIN};
-use synod_compose::{Application, Yaml};
 use synod_wire::{Address, Hash};
 
 const NODES: &str = "SYNOD_GUARD_NODES";
-const SERVED: &str = "served.json";
+const MIN_KEY_EPOCH: &str = "min-key-epoch";
 
 /// Before the provider has changed anything.
 pub(super) struct Draft {
@@ -40,17 +37,6 @@ pub(super) struct Draft {
     /// The folder on this machine for each volume under `import`.
     pub imports: BTreeMap<String, PathBuf>,
     /// Every name of `allowed_envs`. With other names, the providers' CLIs would rewrite the compose file.
-    variables: Variables,
-}
-
-/// What the CVMs ran when the application last served. It has the secrets of the variables.
-#[derive(Serialize, Deserialize)]
-struct Served {
-    kms_id: String,
-    yaml: String,
-    json: String,
-    summary: Vec<String>,
-    domains: Domains,
     variables: Variables,
 }
 
@@ -201,87 +187,71 @@ impl Draft {
         })
     }
 
-    pub(super) fn save_as_served(&self, folder: &Folder) -> Result<()> {
-        let served = Served {
+    pub(super) fn to_record(&self) -> Recorded {
+        Recorded {
             kms_id: self.release.kms_id.clone(),
             yaml: self.release.yaml.clone(),
             json: self.release.json.clone(),
             summary: self.summary.clone(),
             domains: self.domains.clone(),
             variables: self.variables.clone(),
-        };
-        folder.write(SERVED, &serde_json::to_string(&served)?)
+        }
     }
 
-    /// The version that last served, with today's nodes. It fails if that version can no longer run.
-    pub(super) fn served(
+    /// The version in this slot, with today's nodes. It fails if that version can no longer run, or would accept a
+    /// secret or a key that the owner has replaced.
+    pub(super) fn earlier(
         site: &Site<'_>,
         app: &App,
         folder: &Folder,
         cluster: &Published,
+        slot: Slot,
     ) -> Result<Self> {
         const ADVICE: &str = "Put the old compose file back, and deploy that";
-        let text = folder
-            .read(SERVED)?
+        let mut old = (slot.read(folder)?)
             .with_context(|| format!("No earlier version is recorded. {ADVICE}"))?;
-        let damaged = || {
-            format!(
-                "{} is damaged. Delete it",
-                folder.path.join(SERVED).display()
-            )
-        };
-        let mut served: Served = serde_json::from_str(&text).with_context(damaged)?;
-        served
-            .variables
-            .entry(NODES.to_owned())
-            .and_modify(|it| *it = cluster.urls().join(","));
-        let outer = Yaml::parse(&served.yaml).with_context(damaged)?;
-        let guard = Client::read(Kind::Guard, outer.get("services").get(outer::SERVICE))?;
-        let bucket = Bucket::load(site, app)?;
-        ensure!(
-            served.kms_id == hex::encode(site.kms_id(app))
-                && guard.value("bucket") == bucket.as_ref().map(|it| it.url.as_str()),
-            "The earlier version has another KMS root or bucket. {ADVICE}"
-        );
-        // The earlier key may have been revoked.
-        for (name, value) in bucket.iter().flat_map(Bucket::variables) {
-            served.variables.entry(name).and_modify(|it| *it = value);
+        let (guard, bucket) = (old.guard()?, Bucket::load(site, app)?);
+        let newest = Recorded::newest(folder)?.map(|it| it.guard()).transpose()?;
+        let has_same_epoch =
+            newest.is_none_or(|it| it.value(MIN_KEY_EPOCH) == guard.value(MIN_KEY_EPOCH));
+        for (is_same, what) in [
+            (
+                old.variables.get(SECRET_VARIABLE) == Some(&secrets::of_application(folder)?),
+                "variables-secret",
+            ),
+            (
+                old.kms_id == hex::encode(site.kms_id(app)) && has_same_epoch,
+                "key epoch",
+            ),
+            (
+                guard.value("bucket") == bucket.as_ref().map(|it| it.url.as_str()),
+                "bucket",
+            ),
+        ] {
+            ensure!(is_same, "The earlier version has another {what}. {ADVICE}");
+        }
+        // The earlier key of the bucket may have been revoked.
+        let nodes = (NODES.to_owned(), cluster.urls().join(","));
+        for (name, value) in bucket.iter().flat_map(Bucket::variables).chain([nodes]) {
+            old.variables.entry(name).and_modify(|it| *it = value);
         }
         Ok(Self {
-            application: Application::parse(guard.value("compose").with_context(damaged)?)?,
+            application: old.application()?,
             release: Release {
                 contract: Address::default(),
-                kms_id: served.kms_id,
-                hash: manifest::hash(&served.json),
-                yaml: served.yaml,
-                json: served.json,
+                kms_id: old.kms_id,
+                hash: manifest::hash(&old.json),
+                yaml: old.yaml,
+                json: old.json,
                 warnings: Vec::new(),
                 phala_nonce: None,
             },
             bucket,
-            summary: served.summary,
-            domains: served.domains,
+            summary: old.summary,
+            domains: old.domains,
             imports: BTreeMap::new(),
-            variables: served.variables,
+            variables: old.variables,
         })
-    }
-
-    pub(super) fn has_secret_of(&self, other: &Self) -> bool {
-        self.variables.get(SECRET_VARIABLE) == other.variables.get(SECRET_VARIABLE)
-    }
-
-    /// Whether both have the same image of Synod, which their installers name.
-    pub(super) fn has_guard_of(&self, other: &Self) -> bool {
-        let installer = |it: &Self| {
-            Some(
-                Yaml::parse(&it.release.yaml)
-                    .ok()?
-                    .get("services")
-                    .get(INSTALLER)
-                    .clone(),
-            )
-        };
-        installer(self) == installer(other)
     }
 
     fn variables_on(&self, spec: &Spec, host: u64) -> Variables {

@@ -3,6 +3,7 @@
 use super::plan::Facts;
 use super::release::Draft;
 use super::site::Site;
+use super::versions::Slot;
 use crate::Published;
 use crate::address::{self, AppAddress, CopyAddress};
 use crate::file::{App, Kind, Spec};
@@ -23,7 +24,8 @@ use synod_wire::Address;
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Version {
     OfFile,
-    LastServed,
+    /// The one before the last upgrade.
+    Earlier,
 }
 
 pub(super) struct Application<'a> {
@@ -80,19 +82,20 @@ impl<'a> Application<'a> {
         journal.identity = identity;
         let mut tag = Address::default();
         OsRng.fill_bytes(&mut tag.0);
-        journal
+        let record = journal
             .application
             .get_or_insert_with(|| journal::Application {
                 tag: tag.to_string(),
                 ..Default::default()
             });
+        let way_back = Slot::way_back(record);
         // The simulated hosts keep their files in the folder from which they are called.
         if spec.provider == Kind::Simulator && !folder.path.join("simulator").exists() {
             std::os::unix::fs::symlink("../../simulator", folder.path.join("simulator"))?;
         }
         let draft = match version {
             Version::OfFile => Draft::new(site, app, spec, folder, cluster)?,
-            Version::LastServed => Draft::served(site, app, folder, cluster)?,
+            Version::Earlier => Draft::earlier(site, app, folder, cluster, way_back)?,
         };
         Ok(Self {
             provider: Provider::open(spec, folder, &journal)?,
@@ -132,14 +135,22 @@ impl<'a> Application<'a> {
         &mut self.journal.cvms[index]
     }
 
+    /// What the provider would run for this draft.
+    pub(super) fn rewritten(&self, draft: &Draft) -> Result<Release> {
+        self.provider.rewritten(Release {
+            contract: self.id().unwrap_or_default(),
+            phala_nonce: self
+                .journal
+                .application
+                .as_ref()
+                .and_then(|it| it.phala_nonce),
+            ..draft.release.clone()
+        })
+    }
+
     /// Sets `release` to what the provider would run.
     pub(super) fn rewrite(&mut self) -> Result<()> {
-        let (contract, phala_nonce) = (self.id().unwrap_or_default(), self.record().phala_nonce);
-        self.release = self.provider.rewritten(Release {
-            contract,
-            phala_nonce,
-            ..self.draft.release.clone()
-        })?;
+        self.release = self.rewritten(&self.draft)?;
         Ok(())
     }
 
@@ -148,6 +159,7 @@ impl<'a> Application<'a> {
         if facts.changed_hosts().next().is_some() && self.spec.kms_contract.is_some() {
             crate::kms::check(self.spec, self.site.kms, &[], self.site.ground).await?;
         }
+        self.check_guard_release(facts).await?;
         self.check_hosts(facts.changed_hosts())
     }
 

@@ -10,12 +10,13 @@ use crate::address::AppAddress;
 use crate::file::{App, Node, Spec};
 use crate::journal::Cvm;
 use crate::summary::Cost;
-use anyhow::Result;
+use crate::wait::Paused;
+use anyhow::{Result, anyhow, ensure};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 use synod_api::types::{CopyState, CopyStatus};
 use synod_chain::in_ether;
-use synod_command::output::{plain, warn};
+use synod_command::output::plain;
 use synod_command::say;
 
 fn cvms(app: &App) -> String {
@@ -38,7 +39,7 @@ pub(super) fn show_preview(app: &App) -> Result<()> {
 pub(super) fn show(
     application: &Application<'_>,
     steps: &[Step],
-    quota: &[String],
+    notes: &[String],
     fee_wei: u128,
 ) -> Result<Cost> {
     let Application {
@@ -78,11 +79,11 @@ pub(super) fn show(
         }
         if app.bucket.is_none() {
             say!(
-                "warning    It has no bucket, so only the cluster's backups hold its data, and no upgrade has a snapshot to go back to."
+                "warning    It has no bucket, so only the cluster's backups hold its data, and guard takes no snapshot before an upgrade."
             );
         }
     }
-    for line in quota {
+    for line in notes {
         say!("{line}");
     }
     for (number, step) in (1..).zip(steps) {
@@ -152,6 +153,7 @@ fn states(statuses: &BTreeMap<&str, Result<CopyStatus>>) -> String {
     plain(&Vec::from_iter(statuses.iter().map(state)).join(", "))
 }
 
+/// Fails unless a copy serves the planned version.
 pub(super) async fn show_state(application: &Application<'_>) -> Result<()> {
     let (address, name) = (application.address()?, &application.app.name);
     let (statuses, dir) = (
@@ -163,15 +165,13 @@ pub(super) async fn show_state(application: &Application<'_>) -> Result<()> {
         address.app_id,
         states(&statuses)
     );
-    if !statuses
-        .values()
-        .flatten()
-        .any(|it| it.state == CopyState::Serving)
-    {
-        warn(&format!(
-            "warning: {name} does not serve. Run: synod app status {name} --deployment {dir}"
-        ));
-    }
+    ensure!(
+        statuses
+            .values()
+            .flatten()
+            .any(|it| application.is_served_by(it)),
+        "no copy serves this version with all its jobs and health checks. Run: synod app status {name} --deployment {dir}"
+    );
     for port in &application.draft.application.ports {
         let number = port.public;
         if address.tls_ports.contains(&number) {
@@ -193,46 +193,48 @@ pub(super) fn show_lost(name: &str, found: &[(Cvm, Presence)]) -> Result<()> {
         .try_for_each(|(cvm, presence)| absent::show(cvm, *presence))
 }
 
-/// For an application of which no CVM runs after a restore or a recovery of the cluster.
-pub(super) fn show_down(name: &str, found: &[(Cvm, Presence)]) -> Result<()> {
-    say!(
-        "app        {name} is DOWN, because none of its CVMs runs. Run synod deploy without --restore or --recover."
-    );
-    if let Some(advice) = absent::advice(found) {
-        say!("{advice}");
-    }
-    Ok(())
+/// The error for an application of which no CVM runs after a restore or a recovery of the cluster.
+pub(super) fn down(name: &str, found: &[(Cvm, Presence)]) -> anyhow::Error {
+    let advice = absent::advice(found).map(|it| format!("\n{it}"));
+    anyhow!(
+        "{name} is DOWN, because none of its CVMs runs. Run synod deploy without --restore or --recover.{}",
+        advice.unwrap_or_default()
+    )
 }
 
-/// Names the applications that need their owner after a restore or a recovery of the cluster.
-pub(super) async fn show_waiting(site: &Site<'_>, addresses: &[(&str, &AppAddress)]) -> Result<()> {
+/// Waits for an application that has outlasted a restore or a recovery of the cluster. Fails unless it serves.
+pub(super) async fn await_survivor(
+    site: &Site<'_>,
+    name: &str,
+    address: &AppAddress,
+) -> Result<()> {
     let (began, dir) = (Instant::now(), site.folder.path.display());
-    for (name, address) in addresses {
-        let advice = loop {
-            let statuses = address.statuses().await;
-            let copies = || statuses.values().flatten();
-            let asking = || copies().filter(|it| it.questions().next().is_some());
-            let serves = copies().any(|it| it.state == CopyState::Serving);
-            if asking().any(|it| !it.is_overtaken_by(copies())) {
-                break format!(
-                    "WAITS for an approval. Run: synod app approve {name} --deployment {dir}"
-                );
-            } else if serves && asking().next().is_none() {
-                break "serves".to_owned();
-            } else if began.elapsed() >= SETTLE_TIMEOUT.min(site.options.timeout) {
-                let verdict = if serves {
-                    "has a BLOCKED standby"
-                } else {
-                    "is DOWN"
-                };
-                break format!(
-                    "{verdict}: {}. Run: synod app status {name} --deployment {dir}",
-                    states(&statuses)
-                );
-            }
-            tokio::time::sleep(Duration::from_secs(1)).await;
-        };
-        say!("app        {name} {advice}");
+    loop {
+        let statuses = address.statuses().await;
+        let copies = || statuses.values().flatten();
+        let asking = || copies().filter(|it| it.questions().next().is_some());
+        let serves =
+            copies().any(|it| it.state == CopyState::Serving && it.services.unconfirmed.is_empty());
+        ensure!(
+            asking().all(|it| it.is_overtaken_by(copies())),
+            Paused(format!(
+                "{name} WAITS for an approval. Run: synod app approve {name} --deployment {dir}"
+            ))
+        );
+        if serves && asking().next().is_none() {
+            say!("app        {name} serves");
+            return Ok(());
+        }
+        ensure!(
+            began.elapsed() < SETTLE_TIMEOUT.min(site.options.timeout),
+            "{name} {}: {}. Run: synod app status {name} --deployment {dir}",
+            if serves {
+                "has a BLOCKED standby"
+            } else {
+                "is DOWN"
+            },
+            states(&statuses)
+        );
+        tokio::time::sleep(Duration::from_secs(1)).await;
     }
-    Ok(())
 }

@@ -175,6 +175,34 @@ fn a_plan_shows_both_quotas_and_warns_of_a_smaller_or_an_unreachable_one() {
 }
 
 #[test]
+fn a_revert_names_the_last_snapshot_of_the_version_that_returns() {
+    use synod_api::types::SnapshotAuthor::{Restore, Unknown, Version};
+    let version = |hash: &str| Some(Version(hash.to_owned()));
+    let authors = [
+        Some(Unknown),
+        version("a"),
+        version("b"),
+        version("a"),
+        Some(Restore),
+        None,
+    ];
+    let snapshots = Vec::from_iter((1..).zip(authors).map(|(number, written_by)| {
+        synod_api::types::VolumeSnapshot {
+            number,
+            time_s: 0,
+            size_bytes: 0,
+            written_by,
+        }
+    }));
+    let named = |all, hash| super::upgrade::last_snapshot_of(all, hash).map(|it| it.number);
+    assert_eq!(
+        ["a", "b", "old"].map(|it| named(&snapshots, it)),
+        [Some(4), Some(3), Some(1)]
+    );
+    assert_eq!(named(&snapshots[1..], "old"), None);
+}
+
+#[test]
 fn a_starting_copy_always_has_a_reason_and_shows_a_restart_loop() {
     let status = synod_api::types::CopyStatus {
         state: synod_api::types::CopyState::Starting,

@@ -1,21 +1,25 @@
-//! Prepares the way back from an application's upgrade, and offers it after a failure.
+//! Records an application's upgrade, judges it, and offers the ways back.
 
 use super::failure::Failure;
+use super::plan::Facts;
 use super::release::Draft;
-use super::snapshot::approver;
 use super::state::{Application, Version};
+use super::versions::{Recorded, Slot};
 use crate::journal::Upgrade;
-use anyhow::{Context, Result, ensure};
-use synod_api::types::{CopyState, CopyStatus};
+use crate::provider::Unreachable;
+use crate::wait::Paused;
+use anyhow::{Result, ensure};
+use synod_api::types::{CopyState, CopyStatus, SnapshotAuthor, VolumeSnapshot};
 use synod_attest::date::utc;
 use synod_command::output::{plain, told, warn};
 use synod_command::owner::confirmed;
-use synod_command::say;
-use synod_node::clock::unix_seconds;
 
-/// How long the snapshot from before a key rotation counts as the upgrade's way back. A rotation can pause for days,
-/// while the application keeps writing.
-const ROTATION_SNAPSHOT_AGE_MAX_S: u64 = 2 * 60 * 60;
+/// Marks a failed upgrade that is to be taken back.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the upgrade has failed, and the old version serves again. Correct your files before the next run"
+)]
+pub(super) struct Revert;
 
 /// The services that have failed, or that have a fault which has not lasted long enough for that.
 fn failing(status: &CopyStatus) -> Vec<String> {
@@ -29,93 +33,64 @@ fn failing(status: &CopyStatus) -> Vec<String> {
     faulty.chain(&status.services.failed).cloned().collect()
 }
 
+/// The snapshot that guard took when the version with this compose hash last made way for another.
+pub(super) fn last_snapshot_of<'a>(
+    snapshots: &'a [VolumeSnapshot],
+    compose_hash: &str,
+) -> Option<&'a VolumeSnapshot> {
+    let authors = [
+        SnapshotAuthor::Version(compose_hash.to_owned()),
+        SnapshotAuthor::Unknown,
+    ];
+    let newest = |author| {
+        snapshots
+            .iter()
+            .rfind(|it| it.written_by.as_ref() == Some(author))
+    };
+    authors.iter().find_map(newest)
+}
+
 impl Application<'_> {
-    /// Records the start of an upgrade, before any copy changes. An earlier record stays, because the data may have been
-    /// migrated since then.
-    pub(super) async fn begin_upgrade(&mut self) -> Result<()> {
-        if !self.record().has_ever_served || self.record().upgrade.is_some() {
-            return Ok(());
-        }
-        let address = self.address()?;
-        let statuses = address.statuses().await;
-        let holder = statuses.values().flatten().find(|it| it.is_mounted);
-        self.record().upgrade = Some(Upgrade {
-            snapshot: holder
-                .and_then(|it| it.snapshots.last())
-                .map(|it| (it.number, it.time_s)),
-            failed: holder.map(failing).unwrap_or_default(),
-            has_run: false,
-        });
-        self.save()
+    /// The status of the copy that has the volume, if one answers.
+    async fn holder(&self) -> Option<CopyStatus> {
+        let address = self.address().ok()?;
+        let statuses = address.statuses().await.into_values();
+        statuses.flatten().find(|it| it.is_mounted)
     }
 
-    /// Whether the next stop of this copy gives the volume to a new version for the first time.
-    fn needs_snapshot(&mut self, status: &CopyStatus) -> bool {
-        let record = self.record();
-        // The old version may serve again after a restore, without a run of this command.
-        let is_back = status.state == CopyState::Serving
-            && record.served_hash.as_ref() == Some(&status.compose_hash);
-        let is_untouched = is_back
-            || record.has_ever_served && record.upgrade.as_ref().is_none_or(|it| !it.has_run);
-        is_untouched
-            && status.is_mounted
-            && status.compose_hash != self.release.hash.to_string()
-            && self.version == Version::OfFile
-            && self.site.wants_snapshot(self.app)
-    }
-
-    /// Fails if this run could not sign for the snapshot of an upgrade. Call it before anything is paid or changed.
-    pub(super) async fn check_approver(&mut self) -> Result<()> {
-        if !self.record().has_ever_served {
-            return Ok(());
-        }
-        let address = self.address()?;
-        for status in address.statuses().await.values().flatten() {
-            if self.needs_snapshot(status) {
-                approver(self.app, self.wallet.as_deref(), status)?;
-            }
+    /// Fails if the copies would get this release's files with the guard of an earlier one, which takes no snapshot
+    /// before an upgrade, and overwrites files in writable mounts.
+    pub(super) async fn check_guard_release(&self, facts: &Facts) -> Result<()> {
+        let served = Slot::Served.read(self.folder)?;
+        let new = self.draft.to_record();
+        let keeps_guard = served.is_some_and(|it| it.json != new.json && it.has_guard_of(&new));
+        if keeps_guard && self.version == Version::OfFile && facts.changed_hosts().next().is_some()
+        {
+            ensure!(
+                self.holder().await.is_none_or(|it| !it.release.is_empty()),
+                "its guard is from an earlier release, and takes no snapshot before an upgrade. Set `image` to that of \
+                 release {}",
+                env!("CARGO_PKG_VERSION")
+            );
         }
         Ok(())
     }
 
-    /// Takes a volume snapshot on the copy that has the volume, just before that copy stops.
-    pub(super) async fn snapshot_before_stop(
-        &mut self,
-        copy: &str,
-        status: &CopyStatus,
-    ) -> Result<()> {
-        let (needs_snapshot, address) = (self.needs_snapshot(status), self.address()?);
-        // The address has the earlier root too, until the application has served under the new one.
-        let root = self.site.kms_root(self.app).to_string();
-        let is_recent = |time_s| unix_seconds().abs_diff(time_s) <= ROTATION_SNAPSHOT_AGE_MAX_S;
-        let prepared = self.record().rotation_snapshot.as_ref();
-        let is_prepared = address.kms_roots.len() > 1
-            && prepared.is_some_and(|it| it.new_root == root && is_recent(it.time_s));
-        let is_frozen_by_rotation = is_prepared && status.state == CopyState::Frozen;
-        let earlier = status.snapshots.last().filter(|_| is_frozen_by_rotation);
-        if needs_snapshot && let Some(earlier) = earlier {
-            let (number, time) = (earlier.number, utc(earlier.time_s));
-            say!(
-                "        the key rotation has frozen {copy}, whose last volume snapshot is {number}, of {time}"
-            );
-        } else if needs_snapshot {
-            let approver = approver(self.app, self.wallet.as_deref(), status)?;
-            let taken = self.site.take_snapshot(&address, copy, approver).await;
-            let taken = taken.with_context(|| {
-                format!(
-                    "{copy} keeps the old version, because no volume snapshot could be taken. To upgrade without that \
-                     way back, pass --no-snapshot"
-                )
-            })?;
-            say!("        took volume snapshot {}", taken.number);
-            self.record().upgrade.get_or_insert_default().snapshot =
-                Some((taken.number, taken.time_s));
+    /// Records the start of a change of the version, before anything is paid. An earlier record stays.
+    pub(super) async fn begin_upgrade(&mut self) -> Result<()> {
+        let (hash, version) = (Some(self.release.hash.to_string()), self.version);
+        if version == Version::OfFile {
+            Slot::Latest.write(self.folder, &self.draft.to_record())?;
         }
-        self.record()
-            .upgrade
-            .iter_mut()
-            .for_each(|it| it.has_run = true);
-        self.save()
+        let record = self.record();
+        if record.has_ever_served && record.served_hash != hash && record.upgrade.is_none() {
+            let failed = self.holder().await.as_ref().map(failing);
+            self.record().upgrade = Some(Upgrade {
+                failed: failed.unwrap_or_default(),
+                rejects_served: version == Version::Earlier,
+            });
+        }
+        Ok(())
     }
 
     /// Fails with a [`Failure`] if this copy's version does not work. `starts` counts the runs of its guard.
@@ -125,47 +100,128 @@ impl Application<'_> {
         status: &CopyStatus,
         starts: usize,
     ) -> Result<()> {
-        if let Some(upgrade) = self
-            .record()
-            .upgrade
-            .as_mut()
-            .filter(|it| status.is_mounted && !it.has_run)
-        {
-            // It has taken over by itself.
-            upgrade.has_run = true;
-            self.save()?;
-        }
         let failure = Failure::of(copy, status, self.record().upgrade.as_ref(), starts);
-        // A conflict must not block the way back, on which a service may have changed the failed version's files.
-        let is_upgrade = self.record().upgrade.is_some() && self.version == Version::OfFile;
-        let failure = failure.or(Failure::of_conflicts(copy, status).filter(|_| is_upgrade));
         failure.map_or(Ok(()), |it| Err(it.into()))
     }
 
-    /// Fails while the serving copy has not shown that an upgrade has worked.
+    /// Fails while a job of the serving copy has not succeeded, or a health check does not pass. After an upgrade, each
+    /// service must also have run for a while.
     pub(super) fn check_services(&mut self, status: &CopyStatus) -> Result<()> {
-        let undecided = &status.services.undecided;
+        let services = &status.services;
         ensure!(
-            undecided.is_empty() || self.record().upgrade.is_none(),
+            services.unconfirmed.is_empty(),
+            plain(&format!(
+                "these services must still succeed, or pass their health check: {}",
+                services.unconfirmed.join(", ")
+            ))
+        );
+        ensure!(
+            services.undecided.is_empty() || self.record().upgrade.is_none(),
             plain(&format!(
                 "these services must still end, or keep running: {}",
-                undecided.join(", ")
+                services.undecided.join(", ")
             ))
         );
         Ok(())
     }
 
-    /// Ends an upgrade, and makes this version the one to which a later one can go back.
+    /// Ends an upgrade, and keeps the version before it for a revert.
     pub(super) fn record_as_served(&mut self) -> Result<()> {
-        self.draft.save_as_served(self.folder)?;
+        let (folder, new) = (self.folder, self.draft.to_record());
+        let is_way_back = Slot::way_back(self.record()) == Slot::Served;
+        if let Some(old) = Slot::Served
+            .read(folder)?
+            .filter(|it| is_way_back && it.json != new.json)
+        {
+            Slot::Previous.write(folder, &old)?;
+        }
+        Slot::Served.write(folder, &new)?;
         self.record().served_hash = Some(self.release.hash.to_string());
         self.record().upgrade = None;
-        self.save()
+        self.save()?;
+        let is_previous = Slot::Previous
+            .read(folder)?
+            .is_some_and(|it| it.json == new.json);
+        if is_previous || self.version == Version::Earlier {
+            Slot::Previous.clear(folder)?;
+        }
+        Slot::Latest.clear(folder)
+    }
+
+    /// Names the snapshot of the data as the version `old` left it, and the command that restores it.
+    async fn describe_snapshot(&self, old: &Draft) -> Result<Option<String>> {
+        let (name, dir) = (&self.app.name, self.site.folder.path.display());
+        let hash = self.rewritten(old)?.hash.to_string();
+        let snapshots = self
+            .holder()
+            .await
+            .map(|it| it.snapshots)
+            .unwrap_or_default();
+        Ok(last_snapshot_of(&snapshots, &hash).map(|it| {
+            format!(
+                "Volume snapshot {number} has the data from before the upgrade. To undo every write since {} as well, run \
+                 this after the revert:\n    synod app restore {name} {number} --deployment {dir}",
+                utc(it.time_s),
+                number = it.number
+            )
+        }))
+    }
+
+    /// The plan's lines about what a revert changes, and what it keeps.
+    pub(super) async fn describe_revert(&self) -> Result<Vec<String>> {
+        let old = &self.draft;
+        let mut lines = vec![
+            "The earlier version runs on the present data. Your own files do not change."
+                .to_owned(),
+        ];
+        if let Some(newest) = Recorded::newest(self.folder)? {
+            let names = Vec::from_iter(newest.changed_variables(&old.to_record())?);
+            lines.push(match names.is_empty() {
+                true => "No variable changes.".to_owned(),
+                false => plain(&format!("These variables go back: {}", names.join(", "))),
+            });
+            lines.extend((!newest.has_guard_of(&old.to_record())).then(|| {
+                "Synod's image goes back too. Release 0.6.0 takes no snapshot at its start, and repeats failed jobs.".to_owned()
+            }));
+        }
+        let snapshot = self.describe_snapshot(old).await?;
+        lines.push(snapshot.unwrap_or_else(|| {
+            "No copy lists a volume snapshot from before the upgrade.".to_owned()
+        }));
+        Ok(lines)
+    }
+
+    /// Returns the error with which a failed or paused run ends. It names the next command, or is a [`Revert`].
+    pub(super) async fn conclude(&mut self, why: anyhow::Error) -> anyhow::Error {
+        let (name, dir) = (&self.app.name, self.site.folder.path.display());
+        if why.is::<Paused>() {
+            return match self.version {
+                Version::OfFile => why,
+                Version::Earlier => why.context(format!(
+                    "To go on, run `synod deploy --revert {name}`, because the compose file still has the newer version"
+                )),
+            };
+        }
+        if self.explain_failure(&why).await.unwrap_or_default() {
+            return Revert.into();
+        }
+        // The caller adds the advice for this error.
+        if why.is::<Unreachable>() {
+            return why;
+        }
+        let next = match why.downcast_ref().and_then(Failure::job) {
+            Some(job) => format!(
+                "If the job is safe to repeat, run this, and then deploy again: synod app retry {name} {}",
+                plain(job)
+            ),
+            None => format!("To see what each copy does, run: synod app status {name}"),
+        };
+        anyhow::anyhow!("{why:#}\n{next} --deployment {dir}")
     }
 
     /// Shows why the copies have not come up, and the ways back. Returns whether to go back now, on the present data. It
     /// never restores a snapshot, because a host can force the failure.
-    pub(super) async fn explain_failure(&mut self, why: &anyhow::Error) -> Result<bool> {
+    async fn explain_failure(&mut self, why: &anyhow::Error) -> Result<bool> {
         let (address, name) = (self.address()?, &self.app.name);
         let statuses = address.statuses().await;
         let is_slow =
@@ -178,57 +234,38 @@ impl Application<'_> {
         failure
             .show_cause(name, &address, self.wallet.as_deref())
             .await;
-        let Some(upgrade) = self.record().upgrade.clone() else {
+        if self.record().upgrade.is_none() {
             return Ok(false);
-        };
+        }
         let reason = plain(&why.root_cause().to_string());
         warn(&format!("\nThe upgrade of {name} has failed: {reason}"));
-        let old = Draft::served(self.site, self.app, self.folder, self.cluster);
-        self.show_ways_back(&upgrade, old.as_ref());
-        let (Ok(old), Version::OfFile) = (old, self.version) else {
-            return Ok(false);
-        };
-        Ok(match self.site.options.never_asks {
-            true => {
-                let is_compatible = self.draft.application.settings.is_backward_compatible;
-                is_compatible && self.draft.has_guard_of(&old) && self.draft.has_secret_of(&old)
+        let way_back = Slot::way_back(self.record());
+        let old = match Draft::earlier(self.site, self.app, self.folder, self.cluster, way_back) {
+            Ok(old) => old,
+            Err(why) => {
+                warn(&told(&why));
+                return Ok(false);
             }
-            false => confirmed("Run the old version on the present data now?", false).is_ok(),
-        })
-    }
-
-    fn show_ways_back(&self, upgrade: &Upgrade, old: Result<&Draft, &anyhow::Error>) {
-        let (name, dir) = (&self.app.name, self.site.folder.path.display());
+        };
         if self.version == Version::OfFile {
-            let cost = match upgrade.has_run {
-                true => {
-                    "It loses no write, but must cope with whatever the new version has changed."
-                }
-                false => "The new version has not been given the data.",
-            };
-            let way = old.map_or_else(told, |_| format!("synod deploy --revert {name}"));
             warn(&format!(
-                "- The old version on the present data. {cost}\n    {way}"
+                "The old version can run on the present data. That loses no write, but it must cope with whatever the \
+                 new version has changed:\n    synod deploy --revert {name}"
             ));
         }
-        if old.is_ok_and(|it| !self.draft.has_guard_of(it)) {
-            warn(
-                "  Synod's image has changed too, and the old one may refuse a volume that the new one has written.",
-            );
-        }
-        if old.is_ok_and(|it| !self.draft.has_secret_of(it)) {
-            warn(
-                "  This also accepts the earlier variables-secret again, which you have replaced.",
-            );
-        }
-        match upgrade.snapshot.filter(|_| upgrade.has_run) {
-            Some((number, time_s)) => warn(&format!(
-                "- The old version on volume snapshot {number}. It undoes every write since {}. Go back first, and run:\n    \
-                 synod app restore {name} {number} --deployment {dir}",
-                utc(time_s)
-            )),
-            None if upgrade.has_run => warn("There is no volume snapshot from before the upgrade."),
-            None => {}
-        }
+        self.describe_snapshot(&old).await?.inspect(|it| warn(it));
+        Ok(match (self.version, self.site.options.never_asks) {
+            (Version::Earlier, _) => false,
+            (Version::OfFile, true) => {
+                let is_compatible = self.draft.application.settings.is_backward_compatible;
+                // Only the owner may allow a withdrawn hash again.
+                is_compatible
+                    && way_back == Slot::Served
+                    && self.draft.to_record().has_guard_of(&old.to_record())
+            }
+            (Version::OfFile, false) => {
+                confirmed("Run the old version on the present data now?", false).is_ok()
+            }
+        })
     }
 }
