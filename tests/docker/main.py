@@ -2,6 +2,7 @@
 """Runs compose files on a real Docker engine. README.md describes the checks.
 
 usage: main.py [CHECK...]
+       main.py --remove-host NAME    removes the host of a run with SYNOD_TEST_HOST=NAME that was killed
 """
 
 import importlib
@@ -31,6 +32,7 @@ CHECKS = {
     "access-levels": "access.levels",
     "access-full": "access.full",
     "large-copy": "access.large_copy",
+    "owner": "owner.random_steps",
 }
 # These restart the engine, change the firewall and files of the system, or need the packages of a stand-in image.
 INVASIVE = {
@@ -39,6 +41,8 @@ INVASIVE = {
     "web-application": "daily.web_application",
     "guide": "guide.check",
     "unattended": "daily.unattended",
+    "last-release": "last_release.upgrade",
+    "parity": "parity.check",
     "adoption": "whole.adoption",
     "held": "whole.held",
     "observer": "observer.faults",
@@ -73,16 +77,18 @@ def check(names: list[str]) -> None:
 
 def on_test_host(names: list[str]) -> int:
     """Starts a disposable host, and runs this script in it."""
-    cache = Path(os.environ.get("XDG_CACHE_HOME", Path.home() / ".cache"))
-    hosts = Path(os.environ.setdefault("BOXES", str(cache / "synod-ci/test-hosts")))
+    hosts = Path(os.environ["BOXES"])
     if not (hosts / "registry/docker/registry/v2/repositories/library/nginx").exists():
         shutil.rmtree(hosts / "system", ignore_errors=True)
         hosts.mkdir(parents=True, exist_ok=True)
         run(TOOLS / "box", "make")
         run(TOOLS / "box-images")
     variables = {"SYNOD_BINARY": SYNOD, "SIMULATOR_BINARY": SIMULATOR, machine.DISPOSABLE: 1}
-    variables |= {it: os.environ[it] for it in ("SYNOD_FAULTS", "SYNOD_SEED") if it in os.environ}
+    variables |= {it: os.environ[it] for it in ("SYNOD_FAULTS", "SYNOD_SEED", "SYNOD_STEPS") if it in os.environ}
     folders = {ROOT, SYNOD.parent, SIMULATOR.parent}
+    if "SYNOD_RELEASED" in os.environ:
+        variables["SYNOD_RELEASED"] = released = Path(os.environ["SYNOD_RELEASED"]).resolve()
+        folders.add(released.parent)
     if NEED_NODE.intersection(names):
         import programs
         import yaml
@@ -91,7 +97,7 @@ def on_test_host(names: list[str]) -> int:
         images.install_node()
         shutil.copytree(Path(yaml.__file__).parent, images.PREPARED / "python/yaml", dirs_exist_ok=True)
         variables |= {"PYTHONPATH": images.PREPARED / "python", "PATH": f"/usr/sbin:/usr/bin:{images.NODE}/bin"}
-    box, name = TOOLS / "box", f"{ROOT.name}-{os.getpid()}"
+    box, name = TOOLS / "box", os.environ.get("SYNOD_TEST_HOST", f"{ROOT.name}-{os.getpid()}")
     try:
         run(box, "start", name, *sorted(folders))
         words = ["env", *(f"{name}={it}" for name, it in variables.items()), "python3", "-B", Path(__file__).resolve()]
@@ -116,6 +122,12 @@ def has_engine() -> bool:
 
 
 def main(typed: list[str]) -> None:
+    cache = Path(os.environ.get("XDG_CACHE_HOME", Path.home() / ".cache"))
+    os.environ.setdefault("BOXES", str(cache / "synod-ci/test-hosts"))
+    if len(typed) == 2 and typed[0] == "--remove-host":
+        if (TOOLS / "box").exists():
+            run(TOOLS / "box", "remove", typed[1])
+        return
     names = [it for it in CHECKS | INVASIVE if (it in typed if typed else not it.startswith("time-"))]
     if not set(typed) <= set(names):
         sys.exit(f"{__doc__}\nchecks: {' '.join(CHECKS | INVASIVE)}")

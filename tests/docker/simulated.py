@@ -23,8 +23,12 @@ class Deployment:
 
     def __init__(self, folder: Path, copies: int) -> None:
         self.folder, self._port = folder, free_ports(20)
+        # The commands' program, which the simulator also runs as the nodes and as guard.
+        self.binary = SYNOD
         # The copies reach this port of the machine's loopback, and the simulator does not use it.
         self.spare_port = self._port + 9
+        # Further settings at the top of deploy.toml.
+        self.settings: Json = {}
         self.table: Json = {"compose": "compose.yaml", "bucket": "bucket", "quota": "256MiB"}
         self.table |= {f"host.{it}": {"host": str(it)} for it in range(1, copies + 1)}
 
@@ -34,20 +38,27 @@ class Deployment:
             (self.folder / name).write_text(text)
 
     def command(self, *words: object) -> list[str]:
-        return ["env", f"--chdir={self.folder}", str(SYNOD), *map(str, words)]
+        return ["env", f"--chdir={self.folder}", str(self.binary), *map(str, words)]
 
     def synod(self, *words: object, code: int = 0, with_errors: bool = False) -> str:
         return run(*self.command(*words), code=code, with_errors=with_errors)
 
-    def deploy(self, *flags: str, code: int = 0) -> str:
-        """Creates or upgrades everything, and returns the output."""
+    def try_deploy(self, *flags: str) -> subprocess.CompletedProcess[str]:
+        """Creates or upgrades everything. The result's `stdout` has the errors too."""
         file = {"name": self.folder.name.lower().replace("_", "0"), "provider": "simulator", "delay": "1s"}
-        file |= {"port": self._port, "node.1": {"host": "1"}, f"app.{NAME}": self.table}
+        file |= self.settings | {"port": self._port, "node.1": {"host": "1"}, f"app.{NAME}": self.table}
         self.write({"deploy.toml": toml(file)})
         flags = flags if any(it.startswith("--timeout") for it in flags) else (f"--timeout={TIMEOUT_S}s", *flags)
-        output = self.synod("deploy", "--yes", *flags, code=code, with_errors=True)
-        report(f"synod deploy has exited with code {code}")
-        return output
+        streams: Json = {"stdin": subprocess.DEVNULL, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
+        done = subprocess.run(self.command("deploy", "--yes", *flags), text=True, check=False, **streams)
+        report(f"synod deploy has exited with code {done.returncode}")
+        return done
+
+    def deploy(self, *flags: str, code: int = 0) -> str:
+        """Returns the output of a deployment that must exit with `code`."""
+        done = self.try_deploy(*flags)
+        assert done.returncode == code, done.stdout
+        return done.stdout.strip()
 
     def status(self) -> dict[str, Json]:
         """What `synod app status` says about each copy, by its name."""
