@@ -93,7 +93,7 @@ def commands(it):
         run("stty", "-F", os.ttyname(peer), "rows", 31, "cols", 97)
         # Docker's client may set the terminal's size only after the command has started.
         sized = 'for it in $(seq 100); do stty size 2>&1 | grep -qx "31 97" && break; sleep 0.1; done'
-        script = f'{sized}; echo ready; read line; echo "got $line"; stty size; exit 5'
+        script = f'{sized}; stty -ixon; echo ready; read line; echo "got $line" | cat -v; stty size; exit 5'
         command = it.command("app", "exec", NAME, service, "--", "sh", "-c", script)
         with subprocess.Popen(command, stdin=peer, stdout=peer, stderr=peer) as process:
             os.close(peer)
@@ -101,11 +101,11 @@ def commands(it):
             with contextlib.suppress(OSError):
                 while b"ready" not in shown:
                     shown += os.read(own, 1000)
-                os.write(own, b"keys\r")
+                os.write(own, b"\x10\x11keys\r")
                 while True:
                     shown += os.read(own, 1000)
         os.close(own)
-        assert process.returncode == 5 and b"got keys\r\n31 97" in shown, shown
+        assert process.returncode == 5 and b"got ^P^Qkeys\r\n31 97" in shown, shown
 
 
 def files(it):

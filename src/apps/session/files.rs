@@ -14,13 +14,19 @@ use std::fs::File;
 use std::io::{self, BufWriter, ErrorKind, Read, Write};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 const DEPTH_MAX: usize = 200;
 /// A write to a volume may wait for the cluster, so writes are large.
 const WRITE_BYTES: usize = 4 << 20;
-/// Set-user-id and the like do not travel.
-const PERMISSIONS: u32 = 0o777;
+/// The most symbolic links that a copy follows from its destination, as in `docker cp`.
+const LINKS_MAX: usize = 10;
+/// A copy has another owner than its original, so it must not keep the set-user-id and set-group-id bits.
+const FILE_PERMISSIONS: u32 = 0o777;
+/// Includes the set-group-id and sticky bits, which on a folder grant nothing.
+const FOLDER_PERMISSIONS: u32 = 0o3777;
+const SPECIAL: &str =
+    "is a device, a pipe or a socket. For a stream, use `synod app exec` with `cat` or `tar`";
 const ITSELF: &str = ".";
 const READ: OFlags = OFlags::RDONLY
     .union(OFlags::NOFOLLOW)
@@ -68,42 +74,85 @@ fn check_name(name: &[u8]) -> Result<&OsStr> {
     Ok(OsStr::from_bytes(name))
 }
 
+/// Whether `path` can only name a folder, because it ends in `/` or `/.`.
+pub fn names_folder(path: &Path) -> bool {
+    let bytes = path.as_os_str().as_bytes();
+    bytes.ends_with(b"/") || bytes.ends_with(b"/.")
+}
+
+/// The type of an entry, if it exists.
+fn kind(folder: BorrowedFd<'_>, name: &OsStr) -> Option<FileType> {
+    let stat = fs::statat(folder, name, AtFlags::SYMLINK_NOFOLLOW).ok()?;
+    Some(FileType::from_raw_mode(stat.st_mode))
+}
+
 impl Place {
-    /// What `path` names.
+    /// What `path` names. It refuses a symbolic link, because the link alone would be a copy without the data.
     pub fn source(open: OpenFolder<'_>, path: &Path) -> Result<Self> {
-        let place = Self::target(open, path, ITSELF.as_bytes())?;
+        let place = Self::entry(open, path)?;
+        if let Some(target) = place.link_target() {
+            bail!(
+                "{} is a symbolic link to {}. Name the file itself, or add a / after a link to a folder",
+                path.display(),
+                target.display()
+            );
+        }
         let found = fs::statat(&place.folder, &place.name, AtFlags::SYMLINK_NOFOLLOW);
         found.with_context(|| format!("cannot read {}", path.display()))?;
         Ok(place)
     }
 
-    /// Where a copy to `path` goes: into it under `name` if it is a folder, and otherwise to `path` itself.
+    /// Where a copy to `path` goes: into it under `name` if it is a folder, and otherwise to `path` itself. It follows
+    /// a symbolic link at `path`.
     pub fn target(open: OpenFolder<'_>, path: &Path, name: &[u8]) -> Result<Self> {
         if name != ITSELF.as_bytes() {
             check_name(name)?;
         }
-        let failed = |path: &Path| format!("cannot open the folder {}", path.display());
-        let may_be_file = |why: &io::Error| {
-            [ErrorKind::NotFound, ErrorKind::NotADirectory].contains(&why.kind())
-                && !path.as_os_str().as_bytes().ends_with(b"/")
-        };
-        let (folder, name) = match (open(path), path.parent().zip(path.file_name())) {
-            (Ok(folder), _) => (folder, OsString::from_vec(name.to_vec())),
-            (Err(why), Some((parent, name))) if may_be_file(&why) => {
-                let folder = open(&Path::new(ITSELF).join(parent));
-                (folder.with_context(|| failed(parent))?, name.to_owned())
+        let mut path = path.to_owned();
+        for _ in 0..=LINKS_MAX {
+            match open(&path) {
+                Ok(folder) => {
+                    let name = OsString::from_vec(name.to_vec());
+                    return Ok(Self { folder, name });
+                }
+                Err(why)
+                    if matches!(why.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {}
+                Err(why) => return Err(why).context(format!("cannot open {}", path.display())),
             }
-            (Err(why), _) => return Err(why).with_context(|| failed(path)),
-        };
-        Ok(Self { folder, name })
+            let place = Self::entry(open, &path)?;
+            match place.link_target() {
+                Some(target) => path.set_file_name(target),
+                None => return Ok(place),
+            }
+        }
+        bail!(
+            "more than {LINKS_MAX} symbolic links lead to {}",
+            path.display()
+        )
     }
 
-    /// Sends this file, link or folder. Sockets, pipes and devices inside a folder are left out.
+    /// The last part of `path`, in its folder.
+    fn entry(open: OpenFolder<'_>, path: &Path) -> Result<Self> {
+        let parts = path.parent().zip(path.file_name());
+        let (folder, name) = parts
+            .filter(|_| !names_folder(path))
+            .unwrap_or((path, ITSELF.as_ref()));
+        let opened = open(&Path::new(ITSELF).join(folder));
+        Ok(Self {
+            folder: opened
+                .with_context(|| format!("cannot open the folder {}", folder.display()))?,
+            name: name.to_owned(),
+        })
+    }
+
+    fn link_target(&self) -> Option<PathBuf> {
+        let target = fs::readlinkat(&self.folder, &self.name, []).ok()?;
+        Some(OsString::from_vec(target.into_bytes()).into())
+    }
+
+    /// Sends this file or folder. As in `docker cp`, the sockets inside a folder are left out.
     pub fn send(&self, outgoing: &Outgoing, progress: OnProgress<'_>) -> Result<()> {
-        let mut sender = Sender { outgoing, progress };
-        let is_sent = sender.entry(self.folder.as_fd(), &self.name, 0)?;
-        ensure!(is_sent, "{} is not a file or a folder", self.name.display());
-        Ok(())
+        Sender { outgoing, progress }.entry(self.folder.as_fd(), &self.name, 0)
     }
 
     /// Receives one file, link or folder here. A folder is merged into one that exists.
@@ -134,8 +183,7 @@ struct Sender<'a, 'b> {
 }
 
 impl Sender<'_, '_> {
-    /// Returns false if the entry is of another kind.
-    fn entry(&mut self, folder: BorrowedFd<'_>, name: &OsStr, depth: usize) -> Result<bool> {
+    fn entry(&mut self, folder: BorrowedFd<'_>, name: &OsStr, depth: usize) -> Result<()> {
         ensure!(
             depth < DEPTH_MAX,
             "the folders are more than {DEPTH_MAX} deep"
@@ -171,9 +219,11 @@ impl Sender<'_, '_> {
                 let link = Frame::Link(metadata, target.into_bytes());
                 self.outgoing.blocking_send(link)?;
             }
-            _ => return Ok(false),
+            FileType::Fifo if depth > 0 => self.outgoing.blocking_send(Frame::Pipe(metadata))?,
+            FileType::Socket if depth > 0 => {}
+            _ => bail!("{} {SPECIAL}", name.display()),
         }
-        Ok(true)
+        Ok(())
     }
 
     fn content(&mut self, file: &File, name: &OsStr) -> Result<()> {
@@ -199,6 +249,38 @@ fn is_mount_point(folder: BorrowedFd<'_>, name: &OsStr) -> bool {
     found.is_ok_and(|it| it.stx_attributes.contains(fs::StatxAttributes::MOUNT_ROOT))
 }
 
+/// Gives a new entry the time of its original, and the permissions that the umask has taken away.
+fn apply(entry: BorrowedFd<'_>, mode: Mode, metadata: &Metadata) -> Result<(), Errno> {
+    if Mode::from_raw_mode(fs::fstat(entry)?.st_mode) != mode {
+        match fs::fchmod(entry, mode) {
+            // A file system such as FAT has no permissions.
+            Err(Errno::PERM | Errno::NOTSUP) => {}
+            changed => changed?,
+        }
+    }
+    let time = Timespec {
+        tv_sec: metadata.modified_s,
+        tv_nsec: 0,
+    };
+    let times = Timestamps {
+        last_access: time,
+        last_modification: time,
+    };
+    fs::futimens(entry, &times)
+}
+
+fn create_pipe(folder: BorrowedFd<'_>, name: &OsStr, metadata: &Metadata) -> Result<()> {
+    let mode = Mode::from_raw_mode(metadata.mode & FILE_PERMISSIONS);
+    fs::mknodat(folder, name, FileType::Fifo, Mode::RUSR, 0)?;
+    let pipe = fs::openat(folder, name, READ | OFlags::NONBLOCK, Mode::empty())?;
+    // A service may have put another file in its place.
+    ensure!(
+        FileType::from_raw_mode(fs::fstat(&pipe)?.st_mode) == FileType::Fifo,
+        "it has changed during the copy"
+    );
+    Ok(apply(pipe.as_fd(), mode, metadata)?)
+}
+
 struct Receiver<'a, 'b> {
     incoming: &'a mut Incoming,
     storage: Storage,
@@ -218,6 +300,13 @@ impl Receiver<'_, '_> {
             "the folders are more than {DEPTH_MAX} deep"
         );
         let draft = OsString::from(format!(".synod-partial-{:016x}", OsRng.next_u64()));
+        let existing = kind(folder, name);
+        let is_replaceable = match existing {
+            None | Some(FileType::RegularFile | FileType::Symlink | FileType::Directory) => true,
+            Some(FileType::Fifo) => matches!(frame, Frame::Pipe(_)),
+            Some(_) => false,
+        };
+        ensure!(is_replaceable, "{} {SPECIAL}", name.display());
         let written = match frame {
             Frame::Folder(metadata) => return self.folder(folder, name, &metadata, depth),
             // A rename from outside the container would remove the mount, and the service would write beside its volume.
@@ -226,13 +315,13 @@ impl Receiver<'_, '_> {
                 name.display()
             ),
             Frame::File(metadata) => self.file(folder, &draft, &metadata).and_then(|file| {
-                let is_new = || fs::statat(folder, name, AtFlags::SYMLINK_NOFOLLOW).is_err();
-                if self.storage == Storage::Disk && (depth == 0 || !is_new()) {
+                if self.storage == Storage::Disk && (depth == 0 || existing.is_some()) {
                     file.sync_all()?;
                 }
                 Ok(())
             }),
             Frame::Link(_, target) => Ok(fs::symlinkat(target, folder, &draft)?),
+            Frame::Pipe(metadata) => create_pipe(folder, &draft, &metadata),
             _ => bail!("an unexpected message is in the copy"),
         };
         let named = written.and_then(|()| {
@@ -269,17 +358,23 @@ impl Receiver<'_, '_> {
         depth: usize,
     ) -> Result<()> {
         let failed = || format!("cannot create the folder {}", name.display());
-        let mode = Mode::from_raw_mode(metadata.mode & PERMISSIONS) | Mode::RWXU;
-        match fs::mkdirat(parent, name, mode) {
-            Err(Errno::EXIST) => {}
-            made => (made.and_then(|()| self.inherit_owner(parent, name))).with_context(failed)?,
+        let mode = Mode::from_raw_mode(metadata.mode & FOLDER_PERMISSIONS);
+        let made = fs::mkdirat(parent, name, mode | Mode::RWXU);
+        let is_new = made != Err(Errno::EXIST);
+        if is_new {
+            (made.and_then(|()| self.inherit_owner(parent, name))).with_context(failed)?;
         }
         let folder = fs::openat(parent, name, READ | OFlags::DIRECTORY, Mode::empty());
         let folder = folder.with_context(failed)?;
         loop {
             let frame = self.incoming.blocking_next()?;
             let name = match &frame {
-                Frame::Folder(it) | Frame::File(it) | Frame::Link(it, _) => check_name(&it.name)?,
+                Frame::Folder(it) | Frame::File(it) | Frame::Link(it, _) | Frame::Pipe(it) => {
+                    check_name(&it.name)?
+                }
+                Frame::End if is_new => {
+                    return apply(folder.as_fd(), mode, metadata).with_context(failed);
+                }
                 Frame::End => return Ok(()),
                 _ => bail!("an unexpected message is in the copy"),
             };
@@ -290,7 +385,7 @@ impl Receiver<'_, '_> {
 
     fn file(&mut self, folder: BorrowedFd<'_>, name: &OsStr, metadata: &Metadata) -> Result<File> {
         let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
-        let mode = Mode::from_raw_mode(metadata.mode & PERMISSIONS);
+        let mode = Mode::from_raw_mode(metadata.mode & FILE_PERMISSIONS);
         let file = File::from(fs::openat(folder, name, flags, mode)?);
         let mut writer = BufWriter::with_capacity(WRITE_BYTES, &file);
         loop {
@@ -304,15 +399,7 @@ impl Receiver<'_, '_> {
             }
         }
         drop(writer);
-        let time = Timespec {
-            tv_sec: metadata.modified_s,
-            tv_nsec: 0,
-        };
-        let times = Timestamps {
-            last_access: time,
-            last_modification: time,
-        };
-        fs::futimens(&file, &times)?;
+        apply(file.as_fd(), mode, metadata)?;
         Ok(file)
     }
 }

@@ -34,6 +34,8 @@ pub enum Frame {
     File(Metadata),
     /// A symbolic link, and its target.
     Link(Metadata, Vec<u8>),
+    /// A named pipe.
+    Pipe(Metadata),
 }
 
 /// A line of a log.

@@ -13,7 +13,7 @@ mod session;
 
 pub use frames::{CHUNK_BYTES, Frame, Line, Metadata, read_frame, write_frame};
 pub use request::{Command, Location, Request, Selection, TerminalSize};
-pub use session::{Incoming, Outgoing, Session, on_thread};
+pub use session::{Incoming, Outgoing, PeerFailed, Session, on_thread};
 
 /// The reason that a copy shows when guard has failed to start. Its own log has the error.
 pub const GUARD_HAS_FAILED: &str =

@@ -13,6 +13,18 @@ const PING_INTERVAL: Duration = Duration::from_secs(15);
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 const BROKEN: &str = "the connection has ended early";
 
+/// The reason with which the peer has refused or ended a session. A broken connection is another error.
+#[derive(Debug)]
+pub struct PeerFailed(String);
+
+impl std::fmt::Display for PeerFailed {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+impl std::error::Error for PeerFailed {}
+
 pub struct Session {
     pub incoming: Incoming,
     pub outgoing: Outgoing,
@@ -73,7 +85,7 @@ impl Session {
 
 fn checked(frame: Option<Frame>) -> Result<Frame> {
     match frame.context(BROKEN)? {
-        Frame::Failed(why) => bail!(why),
+        Frame::Failed(why) => bail!(PeerFailed(why)),
         frame => Ok(frame),
     }
 }

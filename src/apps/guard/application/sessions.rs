@@ -82,6 +82,7 @@ impl<'a> Sessions<'a> {
     }
 
     pub(super) async fn serve(&self) -> Result<Infallible> {
+        exec::configure_client()?;
         let listener = UnixListener::bind(synod_compose::paths::SESSIONS)?;
         let mut open = FuturesUnordered::new();
         loop {
@@ -146,8 +147,7 @@ impl<'a> Sessions<'a> {
     async fn upload(&self, to: &Location, name: Vec<u8>, session: Session) -> Result<()> {
         let (root, Session { incoming, outgoing }) = (self.root(to).await?, session);
         let is_protected = root.is_protected;
-        let target =
-            on_thread(move || Place::target(&|it| root.open(it), &root.path, &name)).await?;
+        let target = on_thread(move || root.target(&name)).await?;
         outgoing.send(Frame::Accepted).await?;
         if !is_protected {
             let text = format!(
@@ -162,7 +162,7 @@ impl<'a> Sessions<'a> {
     async fn download(&self, from: &Location, outgoing: Outgoing) -> Result<()> {
         let root = self.root(from).await?;
         on_thread(move || {
-            let source = Place::source(&|it| root.open(it), &root.path)?;
+            let source = root.source()?;
             outgoing.blocking_send(Frame::Accepted)?;
             source.send(&outgoing, &mut |_| {})
         })

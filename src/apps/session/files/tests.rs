@@ -3,7 +3,7 @@
 use super::*;
 use crate::{Session, on_thread};
 use std::fs::{create_dir, create_dir_all, read, read_dir, read_link, write};
-use std::os::unix::fs::symlink;
+use std::os::unix::fs::{FileTypeExt, MetadataExt, symlink};
 use std::path::PathBuf;
 
 /// Returns the sender's end, and the result of a copy to `to`.
@@ -64,8 +64,75 @@ async fn paths_mean_what_they_do_for_docker() {
         ("missing", "old"),
         ("renamed", "missing/"),
         ("from", "renamed"),
+        ("renamed", "missing/."),
+        ("renamed/.", "old"),
+        ("from/link", "old"),
     ] {
         assert!(copy(at(from), at(to)).await.is_err(), "{from} to {to}");
+    }
+}
+
+#[tokio::test]
+async fn a_copy_follows_a_link_at_its_destination_and_replaces_no_special_file() {
+    let folder = tempfile::tempdir().unwrap();
+    let at = |path: &str| folder.path().join(path);
+    write(at("new"), "new").unwrap();
+    write(at("old"), "old").unwrap();
+    fs::mknodat(fs::CWD, at("pipe"), FileType::Fifo, Mode::RUSR, 0).unwrap();
+    for (target, is_copied) in [
+        ("old", true),
+        ("missing", true),
+        ("pipe", false),
+        ("link", false),
+    ] {
+        symlink(target, at("link")).unwrap();
+        assert_eq!(
+            copy(at("new"), at("link")).await.is_ok(),
+            is_copied,
+            "{target}"
+        );
+        assert!(at("link").is_symlink(), "{target}");
+        assert!(!is_copied || read(at(target)).unwrap() == b"new");
+        std::fs::remove_file(at("link")).unwrap();
+    }
+    assert!(copy(at("new"), at("pipe")).await.is_err());
+    assert!(copy(at("pipe"), at("old")).await.is_err());
+    assert!(at("pipe").metadata().unwrap().file_type().is_fifo());
+}
+
+#[tokio::test]
+async fn a_copy_keeps_pipes_permissions_and_times() {
+    let folder = tempfile::tempdir().unwrap();
+    let at = |path: String| folder.path().join(path);
+    create_dir_all(at("from/shared".into())).unwrap();
+    write(at("from/shared/file".into()), "").unwrap();
+    fs::mknodat(
+        fs::CWD,
+        at("from/pipe".into()),
+        FileType::Fifo,
+        Mode::RUSR,
+        0,
+    )
+    .unwrap();
+    let entries = [("shared/file", 0o666), ("shared", 0o1777), ("pipe", 0o622)];
+    for (name, mode) in entries {
+        let entry = fs::open(
+            at(format!("from/{name}")),
+            READ | OFlags::NONBLOCK,
+            Mode::empty(),
+        );
+        apply(
+            entry.unwrap().as_fd(),
+            Mode::from_raw_mode(mode),
+            &named(name),
+        )
+        .unwrap();
+    }
+    copy(at("from".into()), at("to".into())).await.unwrap();
+    for (name, mode) in entries {
+        let [from, to] = ["from", "to"].map(|top| at(format!("{top}/{name}")).metadata().unwrap());
+        assert_eq!((to.mode() & 0o7777, to.mtime()), (mode, 0), "{name}");
+        assert_eq!(to.file_type(), from.file_type(), "{name}");
     }
 }
 

@@ -53,7 +53,7 @@ pub(super) async fn import(args: &ArgMatches) -> Result<()> {
     let folder = typed_path(text(args, "folder"))?;
     ensure!(folder.is_dir(), "{} is not a folder", folder.display());
     let (source, request) = (
-        Place::source(&open_local, &folder)?,
+        Place::source(&open_local, &folder.join("."))?,
         Request::Import(text(args, "volume").to_owned()),
     );
     let session = Access::new(args)?.open_at_holder(&request).await?;

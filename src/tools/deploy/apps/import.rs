@@ -43,7 +43,7 @@ impl Application<'_> {
             "        sending {} to the volume {volume}",
             folder.display()
         );
-        let source = Place::source(&open_local, folder)?;
+        let source = Place::source(&open_local, &folder.join("."))?;
         let session = self
             .address()?
             .open(copy, &Request::Import(volume.clone()), wallet)

@@ -18,6 +18,17 @@ use tokio::io::AsyncWriteExt;
 use tokio::net::unix::pipe;
 use tokio::sync::mpsc;
 
+/// The configuration of the Docker clients that run the owner's commands.
+const CLIENT_FOLDER: &str = "/run/synod/exec";
+/// Docker's client ends a terminal's session at certain keys, by default Ctrl-P and Ctrl-Q. It has no way to turn that
+/// off, so these are keys that nobody types in a row. It delays the first one until the next key.
+const CLIENT_CONFIG: &str = r#"{"detachKeys": "ctrl-^,ctrl-_,ctrl-],ctrl-@,ctrl-],ctrl-_"}"#;
+
+pub(super) fn configure_client() -> io::Result<()> {
+    std::fs::create_dir_all(CLIENT_FOLDER)?;
+    std::fs::write(format!("{CLIENT_FOLDER}/config.json"), CLIENT_CONFIG)
+}
+
 /// Returns the exit code.
 pub(super) async fn run(
     compose: &Compose,
@@ -125,6 +136,7 @@ async fn attach(
     terminal: Option<TerminalSize>,
     mut session: Session,
 ) -> Result<u8> {
+    client.env("DOCKER_CONFIG", CLIENT_FOLDER);
     let streams = match terminal {
         Some(size) => Streams::terminal(&mut client, size)?,
         None => Streams::pipes(&mut client)?,
