@@ -56,8 +56,24 @@ pub fn log_line(
     }: &Line,
 ) -> String {
     let (time, source) = (utc(time_ms / 1_000), output::plain(source));
-    let text = output::plain_whole(&text.trim_end().replace('\t', "    "));
+    let text = without_colours(text.trim_end_matches('\r'));
+    let text = Vec::from_iter(text.split('\t').map(output::plain_whole)).join("\t");
     format!("{time}  {source} | {text}")
+}
+
+/// Removes the control sequences that set a colour or a style, and the one that erases the line (ECMA-48: SGR and EL).
+fn without_colours(text: &str) -> String {
+    const START: &str = "\u{1b}[";
+    let mut parts = text.split(START);
+    let mut kept = parts.next().unwrap_or_default().to_owned();
+    for part in parts {
+        let rest = part.trim_start_matches(|it| matches!(it, '0'..='9' | ';' | ':'));
+        match rest.strip_prefix(['m', 'K']) {
+            Some(rest) => kept += rest,
+            None => kept.extend([START, part]),
+        }
+    }
+    kept
 }
 
 impl AppAddress {
@@ -205,4 +221,14 @@ impl AppAddress {
             .into_iter()
             .collect()
     }
+}
+
+#[test]
+fn a_log_line_loses_its_colours_and_cannot_control_a_terminal() {
+    let line = log_line(&Line {
+        time_ms: 0,
+        source: "web".to_owned(),
+        text: "\u{1b}[1;31merror\u{1b}[m\u{1b}[K\tx \u{1b}[2J\r".to_owned(),
+    });
+    assert!(line.ends_with("web | error\tx \\u{1b}[2J"), "{line}");
 }

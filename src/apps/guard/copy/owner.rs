@@ -26,12 +26,18 @@ pub(super) struct Policy {
     access: OwnerAccess,
     key: Option<Address>,
     services: Vec<String>,
+    /// The services whose output is not stored.
+    unlogged: Vec<String>,
 }
 
 impl Policy {
     pub(super) fn of(application: &Application) -> Self {
         let services = application.file.get("services").entries();
+        let unlogged = services
+            .iter()
+            .filter(|it| it.1.get("logging").get("driver").text() == Some("none"));
         Self {
+            unlogged: unlogged.map(|it| it.0.clone()).collect(),
             access: application.settings.owner_access,
             key: application.settings.owner_key.map(Address),
             services: services.iter().map(|it| it.0.clone()).collect(),
@@ -73,6 +79,11 @@ impl Policy {
                 "there is no service {name}. There are: {}",
                 self.services.join(", ")
             );
+        }
+        if let Request::Logs(names, _) = &request
+            && let Some(name) = names.iter().find(|it| self.unlogged.contains(it))
+        {
+            bail!("{name} has no log, because its logging driver is `none`");
         }
         Ok(request)
     }

@@ -12,7 +12,7 @@ use synod_session::{Request, Session};
 
 pub(super) struct Access {
     pub address: AppAddress,
-    wallet: Wallet,
+    pub wallet: Wallet,
 }
 
 impl Access {

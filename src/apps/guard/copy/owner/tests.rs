@@ -21,7 +21,8 @@ fn admits(access: OwnerAccess, request: &Request, key: u8, signed_for: Scope) ->
     let policy = Policy {
         access,
         key: Some(wallet(OWNER_KEY).address()),
-        services: vec!["web".to_owned()],
+        services: vec!["web".to_owned(), "quiet".to_owned()],
+        unlogged: vec!["quiet".to_owned()],
     };
     let sign = |digest| synod_chain::operator::sign(&wallet(key), digest);
     let opening = Opening::new(request, &signed_for, &sign).unwrap();
@@ -77,6 +78,12 @@ fn a_signature_holds_for_one_application_copy_and_connection() {
             assert!(!admits(OwnerAccess::Full, &request, OWNER_KEY, scope));
         }
     }
+}
+
+#[test]
+fn a_service_without_a_log_is_refused_instead_of_shown_as_silent() {
+    let request = Request::Logs(vec!["quiet".to_owned()], Selection::default());
+    assert!(!admits(OwnerAccess::Full, &request, OWNER_KEY, SCOPE));
 }
 
 #[test]
