@@ -399,7 +399,7 @@ impl fuser::Filesystem for Filesystem {
         let (usage, reserved) = self
             .served
             .state(|it| (it.volume.usage(), it.reserves.bytes()));
-        let free = usage.free_bytes.saturating_sub(SPARE_BYTES + reserved) / u64::from(PAGE_BYTES);
+        let free = usage.allocatable_bytes(SPARE_BYTES + reserved) / u64::from(PAGE_BYTES);
         let all = usage.used_bytes.div_ceil(PAGE_BYTES.into()) + free;
         let (used, unused) = usage.inodes(SPARE_BYTES);
         let (page, name_max) = (PAGE_BYTES, NAME_BYTES_MAX as u32);

@@ -16,7 +16,7 @@ use fuser::{Errno, FileAttr, INodeNo, Notifier};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use synod_volume::files::{self, Operation, SET_GROUP_ID, SET_USER_ID, Update};
-use synod_volume::{Bucket, Change, Ino, Inode, Kind, Op, Refusal, Time, Volume};
+use synod_volume::{Bucket, Change, Ino, Inode, Kind, Op, Refusal, Time, Volume, WRITE_BYTES_MAX};
 
 const FULL: &str = "the volume is full, so writes fail with ENOSPC. Delete files, or have the application's quota raised";
 
@@ -147,6 +147,11 @@ impl State {
         }
     }
 
+    #[cfg(test)]
+    pub(super) fn has_warned_of_full_volume(&self) -> bool {
+        self.warned.contains(FULL)
+    }
+
     pub(super) fn forget_committed(&mut self) {
         let committed = self.volume.committed();
         self.uncommitted.retain(|_, it| it.last > committed);
@@ -246,6 +251,7 @@ impl State {
                 inodes.push(*ino);
             }
         }
+        let is_allocation = changes.iter().any(|it| matches!(it, Change::Allocate(..)));
         match self.volume.submit_leaving(changes, spare_bytes) {
             Ok(op) if self.commit_on != CommitOn::Fsync => {
                 for ino in &inodes {
@@ -255,7 +261,11 @@ impl State {
             Ok(_) => {}
             Err(Refusal::Wait) => return Err(Failure::Wait),
             Err(Refusal::Full) => {
-                self.warn_once(FULL, FULL);
+                // A refused `fallocate` may only have asked for too much.
+                let left_bytes = self.volume.usage().allocatable_bytes(spare_bytes);
+                if !is_allocation || left_bytes < WRITE_BYTES_MAX.into() {
+                    self.warn_once(FULL, FULL);
+                }
                 return Err(Failure::Errno(Errno::ENOSPC));
             }
         }

@@ -268,3 +268,17 @@ fn the_free_inodes_are_the_files_that_still_fit() {
     assert_eq!(stat().f_ffree, 0);
     assert!(stat().f_files > free);
 }
+
+#[test]
+fn a_file_can_reserve_what_df_shows_and_asking_for_more_is_no_full_volume() {
+    let Some(lab) = Lab::new(CommitOn::Fsync) else {
+        return;
+    };
+    let file = lab.file("file", b"");
+    let space = rustix::fs::fstatvfs(&file).unwrap();
+    let free_bytes = space.f_bavail * space.f_frsize;
+    let reserve = |len| rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::empty(), 0, len);
+    assert_eq!(reserve(2 * free_bytes), Err(Errno::NOSPC));
+    assert!(!lab.served.state(|it| it.has_warned_of_full_volume()));
+    assert_eq!(reserve(free_bytes), Ok(()));
+}

@@ -1,7 +1,7 @@
 //! Decides whether an operation fits. Space is reserved when an operation is accepted, so that a sync never fails for
 //! lack of it. PostgreSQL, for one, cannot recover from such a failure without a restart.
 
-use crate::item::{Key, ROOT, index_bytes};
+use crate::item::{BLOCK_BYTES, Key, ROOT, index_bytes};
 use crate::ports::Room;
 use crate::settings::Settings;
 use crate::tree::Size;
@@ -39,6 +39,17 @@ pub struct Usage {
 }
 
 impl Usage {
+    /// How much one file can grow without taking the last `spare_bytes`. Each of its blocks takes a part of the index.
+    pub fn allocatable_bytes(&self, spare_bytes: u64) -> u64 {
+        let entry_bytes = index_bytes(&Key::Block(ROOT, 0), 0);
+        // The range may begin and end inside a block.
+        let room_bytes = self
+            .free_bytes
+            .saturating_sub(spare_bytes + 2 * entry_bytes);
+        // Without a bucket, a byte of the index takes the space of two bytes of data.
+        room_bytes / (BLOCK_BYTES + 2 * entry_bytes) * BLOCK_BYTES
+    }
+
     /// The used and the free part of the index for `df -i`, in empty files. Blocks and attributes share the index, so
     /// they count as used too. New files may not take the last `spare_bytes`.
     pub fn inodes(&self, spare_bytes: u64) -> (u64, u64) {
