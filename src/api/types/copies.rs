@@ -82,6 +82,8 @@ pub struct CopyStatus {
     pub challenge: String,
     /// Oldest first. Only a mounted copy knows them.
     pub snapshots: Vec<VolumeSnapshot>,
+    /// The volume snapshot that undoes the restore with which this run began.
+    pub undo_snapshot: Option<u64>,
     pub services: ServiceOutcomes,
 }
 

@@ -137,7 +137,8 @@ pub(crate) fn restore(
     check_packs(volume, &ports, Some(number))?;
     writer.flush(volume)?;
     if volume.borrow().settings().has_bucket && volume.borrow().has_files() {
-        volume.borrow_mut().request_snapshot();
+        let undo = volume.borrow_mut().request_snapshot();
+        volume.borrow_mut().undo_snapshot = Some(undo);
         checkpoint(volume, &ports)?;
         writer.flush(volume)?;
     }

@@ -91,6 +91,8 @@ pub struct Volume {
     checkpoints: Checkpoints,
     /// Unix time.
     now_s: u64,
+    /// The snapshot that undoes the restore with which this run began.
+    pub undo_snapshot: Option<u64>,
 }
 
 /// Loading.
@@ -121,6 +123,7 @@ impl Volume {
             needs_refresh: false,
             checkpoints: Checkpoints::default(),
             now_s: 0,
+            undo_snapshot: None,
         }
     }
 

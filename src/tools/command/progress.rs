@@ -25,6 +25,10 @@ impl Progress {
         Self { is_shown: false }
     }
 
+    pub fn is_shown(&self) -> bool {
+        self.is_shown
+    }
+
     /// Names the next step of a known number.
     pub fn step(&self, done: u64, all: u64, what: &str) {
         self.show(Some((done, all)), &format!("{done} of {all}  {what}"));

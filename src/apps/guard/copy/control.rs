@@ -188,6 +188,7 @@ impl Control {
         }
         if let Some(served) = self.served() {
             status.snapshots = served.with(|it| describe_snapshots(it));
+            status.undo_snapshot = served.with(|it| it.undo_snapshot);
         }
     }
 

@@ -21,6 +21,8 @@ use synod_net::application::control::{Action, Request};
 use synod_wire::key::{message_digest, signer as recover};
 
 const POLL: Duration = Duration::from_millis(100);
+/// A wait that is over sooner prints no progress.
+const QUIET_PERIOD: Duration = Duration::from_secs(1);
 
 pub(super) fn commands() -> [Command; 4] {
     let source = Arg::new("source")
@@ -199,19 +201,25 @@ impl<'a> Owner<'a> {
                 .get_one::<Duration>("timeout")
                 .context("--timeout")?,
         );
-        let progress = Progress::start();
+        let (progress, mut shown) = (Progress::start(), String::new());
         loop {
             let copies = Copies::ask(self.address).await.ok();
             let states = copies.iter().flat_map(|it| &it.0).map(|(name, status)| {
                 let reason = copies::reasons(status).next().map(|it| format!(" ({it})"));
                 format!("{name}: {}{}", status.state, reason.unwrap_or_default())
             });
-            progress.say(&format!(
+            let line = format!(
                 "waiting until {what}. {}",
                 Vec::from_iter(states).join(", ")
-            ));
+            );
             if let Some(copies) = copies.filter(&is_done) {
                 return Ok(copies);
+            }
+            progress.say(&line);
+            // A pipeline's log has no progress bar.
+            if !progress.is_shown() && began.elapsed() >= QUIET_PERIOD && line != shown {
+                output::warn(&plain(line.trim_end()));
+                shown = line;
             }
             ensure!(
                 began.elapsed() < timeout,
@@ -426,7 +434,10 @@ impl<'a> Owner<'a> {
                 .iter()
                 .any(|it| it.0 == question.copy && it.1.state == CopyState::Serving)
         };
-        self.wait("the approved copy serves", serves).await?;
+        let now = self.wait("the approved copy serves", serves).await?;
+        if let Some(number) = now.serving().and_then(|it| it.1.undo_snapshot) {
+            say!("snapshot {number} has the data from before the restore. Restore it to undo this");
+        }
         say!("{} serves", plain(question.copy));
         Ok(())
     }
