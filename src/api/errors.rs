@@ -205,6 +205,9 @@ faults! {
     UNKNOWN_HOST "unknown-host" 421 "Unknown host name":
         "The Host header has a name that this node does not serve. This check prevents DNS rebinding.",
         "Use the node's IP address or localhost, or add the name with --http-names.";
+    WRONG_NODE "wrong-node" 421 "Another node":
+        "The parameter `node` names another node than the one that received the request. Nothing was done.",
+        "Send the request to an address that leads only to that node.";
     KEY_USED "key-used-before" 422 "Idempotency-Key used before":
         "This key was already used for a different request. Nothing was done.",
         "Use a new key for each new request.";

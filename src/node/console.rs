@@ -4,7 +4,7 @@
 //! `/console/NAME`.
 
 use axum::body::Body;
-use axum::http::{HeaderName, header};
+use axum::http::{HeaderName, Uri, header};
 use axum::response::{IntoResponse, Response};
 
 /// The console's only HTML page.
@@ -55,6 +55,14 @@ pub const FILES: &[(&str, &str)] = &files![
 const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; \
     img-src data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; \
     trusted-types 'none'";
+
+/// Splits `/nodes/2/log?from=1`, as the page asks a server that leads to several nodes, into the node and its own path.
+/// The path is not normalised, because a signature covers it.
+pub fn split_node(uri: &Uri) -> Option<(u64, Uri)> {
+    let rest = uri.path_and_query()?.as_str().strip_prefix("/nodes/")?;
+    let (id, target) = rest.split_at_checked(rest.find('/')?)?;
+    Some((id.parse().ok()?, target.parse().ok()?))
+}
 
 /// The response for one of [`FILES`].
 pub fn file(name: &str) -> Option<Response> {

@@ -12,6 +12,13 @@ import { capture, expect, expectHealth, goTo, test } from "./fixtures.js";
 const MARKUP = "<img src=x>";
 const PASSWORD = "pass word 0123";
 
+/** Starts `synod console`, and returns its process and its address. */
+async function startConsole(words, cwd) {
+  const relay = spawn(process.env.SYNOD_BINARY, ["console", ...words], { cwd });
+  const [line] = await once(relay.stdout, "data");
+  return [relay, /^Console: (\S+)/.exec(line)[1]];
+}
+
 /** Deploys one simulated node, and starts `synod console` for it. */
 const deployed = test.extend({
   // eslint-disable-next-line no-empty-pattern -- Playwright reads a fixture's dependencies from this pattern.
@@ -25,7 +32,7 @@ const deployed = test.extend({
       join(cwd, "deploy.toml"),
       `name = "synod"\nprovider = "simulator"\ndelay = "2s"\nport = ${port}\n[node.1]\nhost = 1\n${options}`,
     );
-    let relay;
+    let relay, url;
     try {
       synod("deploy", "--yes", "--timeout", "90s");
       const etcd = async (path, body) => {
@@ -34,9 +41,8 @@ const deployed = test.extend({
         const [response] = await once(sent.end(JSON.stringify(body)), "response");
         expect(response.resume().statusCode, path).toBe(200);
       };
-      relay = spawn(process.env.SYNOD_BINARY, ["console", "--deployment", "deploy"], { cwd });
-      const [line] = await once(relay.stdout, "data");
-      await use({ url: /^Console: (\S+)/.exec(line)[1], etcd });
+      [relay, url] = await startConsole(["--deployment", "deploy"], cwd);
+      await use({ url, etcd });
     } finally {
       relay?.kill();
       synod("deploy", "--stop");
@@ -98,4 +104,60 @@ deployed("users sign in to a deployed cluster, and root sees the users and backu
   await expect(page.getByRole("region", { name: "Node 1" })).toContainText("It refuses variables");
   const stored = () => JSON.stringify([localStorage.length, sessionStorage.length, document.cookie, location.search]);
   expect(await page.evaluate(stored)).toBe('[0,0,"",""]');
+});
+
+test.describe("a sale in the name of node 1", () => {
+  test.use({ failedRequests: [0, 421, 502, 503] });
+
+  async function fillInSale(page) {
+    await expect(page.locator("#trader")).toHaveText("as node 1");
+    await expect(page.locator("#balances .own")).toBeVisible();
+    await page.getByLabel("Credits").fill("7");
+    await page.getByLabel("With", { exact: true }).fill("3");
+  }
+
+  async function expectNoTrade(cluster) {
+    const { open, trades } = await cluster.get(2, "/trades?consistency=local");
+    expect([...open, ...trades]).toEqual([]);
+  }
+
+  test("fails while that node is frozen, until the user chooses another", async ({ cluster, page, open }) => {
+    const [relay, url] = await startConsole(["--node", [1, 2, 3].map(node => cluster.url(node)).join()]);
+    try {
+      await open(`${url}#ledger`);
+      await fillInSale(page);
+      const paused = await fetch(`${await cluster.labUrl()}lab`, { method: "POST", body: '{"command":"pause 1"}' });
+      expect(paused.ok).toBe(true);
+      // The relay refuses the first attempt. The page itself refuses the second, once it has noticed.
+      await page.getByRole("button", { name: "Send offer" }).click();
+      await expect(page.locator("#traded")).toContainText("Nothing was sent");
+      await expect(page.locator("#remedy")).toContainText("You act as node 1, which does not respond");
+      await expect(page.locator("#trader")).toHaveText("as node 1");
+      await page.getByRole("button", { name: "Send offer" }).click();
+      await expect(page.locator("#traded")).toContainText("act as another node");
+      await expectNoTrade(cluster);
+
+      await page.getByLabel("Node to act as").selectOption("2");
+      await expectHealth(page, "degraded");
+      await expect(page.locator("#balances .own")).toBeVisible();
+      await page.getByRole("button", { name: "Send offer" }).click();
+      await expect(page.locator("#traded")).toContainText("Node 2 sold 7 credits to node 3");
+    } finally {
+      await page.close();
+      relay.kill();
+    }
+  });
+
+  test("is refused by the node to which a load balancer passes it", async ({ cluster, page, open }) => {
+    await open(`${cluster.url(1)}/#ledger`);
+    await fillInSale(page);
+    await page.route("**/trades?node=*", async route => {
+      const url = route.request().url().replace(cluster.url(1), cluster.url(2));
+      const response = await fetch(url, { method: "POST", body: route.request().postData() });
+      await route.fulfill({ status: response.status, json: await response.json() });
+    });
+    await page.getByRole("button", { name: "Send offer" }).click();
+    await expect(page.locator("#traded")).toContainText("has reached node 2");
+    await expectNoTrade(cluster);
+  });
 });

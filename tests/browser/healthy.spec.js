@@ -224,7 +224,7 @@ test.describe(() => {
     await send("5000");
     await expect(result).toHaveText(/^Cannot sell 5000 credits.* pending trades\.$/);
 
-    await page.route("**/nodes/1/trades", route => route.fulfill({ status: 504, json: {} }));
+    await page.route("**/nodes/1/trades?node=1", route => route.fulfill({ status: 504, json: {} }));
     await send("1");
     await expect(result).toContainText("outcome is unknown");
     await page.getByLabel("Node to act as").selectOption("2");

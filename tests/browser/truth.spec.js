@@ -19,7 +19,7 @@ test("the page keeps its node through a crash and a reload, and sends nothing me
   open,
 }) => {
   const writes = [];
-  page.on("request", request => /\/(trades|increment\?.*)$/.test(request.url()) && writes.push(request.url()));
+  page.on("request", request => /\/(trades\?node=.*|increment\?.*)$/.test(request.url()) && writes.push(request.url()));
   await open(`${await cluster.labUrl()}#ledger`);
   await page.getByLabel("Node to act as").selectOption("2");
   await fillSale(page, "7", "3");

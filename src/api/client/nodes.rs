@@ -86,6 +86,26 @@ impl Client {
         Ok(self.only(self.nodes.current()))
     }
 
+    /// A client for the one address that responds as this node now.
+    #[doc(hidden)]
+    pub async fn find_node(&self, token_id: u64) -> Result<Self, Error> {
+        let search = Self {
+            nodes: Nodes::new(self.nodes.list.clone(), Some(token_id)),
+            ..self.clone()
+        };
+        Ok(self.only(&self.nodes.list[search.best().await?]))
+    }
+
+    /// Fails if a request could reach either of two nodes. Call it before a request in the node's own name.
+    pub(super) fn require_one_node(&self) -> Result<(), Error> {
+        match self.has_fallbacks() && self.nodes.token_id.is_none() {
+            true => Err(Error::setup(
+                "this request is made in one node's name. Give one address, or the node's token id",
+            )),
+            false => Ok(()),
+        }
+    }
+
     fn only(&self, node: &Node) -> Self {
         Self {
             nodes: Nodes::one(node.clone()),
@@ -242,6 +262,26 @@ mod tests {
         let status = async |id| client(&[&one, &two], Some(id)).status().await;
         assert_eq!(status(2).await.unwrap().token_id, 2);
         assert!(status(3).await.is_err());
+        assert!(client(&[&one], None).find_node(2).await.is_err());
+    }
+
+    #[tokio::test]
+    async fn a_trade_is_not_sent_to_whichever_node_responds() {
+        let ((one, at_one), (two, at_two)) = (node(1, "serving").await, node(2, "serving").await);
+        let client = client(&[&one, &two], None);
+        let offered = client.offer(
+            synod_wire::trade::Side::Sell,
+            3,
+            synod_wire::Wh(1),
+            None,
+            "",
+        );
+        assert!(matches!(offered.await.unwrap_err().kind, ErrorKind::Setup));
+        assert!(
+            [at_one, at_two]
+                .iter()
+                .all(|it| it.lock().unwrap().is_empty())
+        );
     }
 
     #[test]

@@ -106,6 +106,7 @@ impl Client {
         price: Option<Price>,
         note: &str,
     ) -> Result<Trade, Error> {
+        self.require_one_node()?;
         let side = side.name().to_ascii_lowercase();
         let (amount, price) = (amount.to_string(), price.map(|price| price.to_string()));
         let order = json!({ "type": side, "with": with, "amount": amount, "price": price, "note": note, "wait": false });
@@ -117,6 +118,7 @@ impl Client {
 
     /// `POST /trades/ID/accept`, `reject` or `cancel`.
     pub async fn decide(&self, id: TradeId, decision: Decision) -> Result<Acknowledgement, Error> {
+        self.require_one_node()?;
         let path = match decision {
             Decision::Accept => format!("/trades/{id}/accept"),
             Decision::Reject => format!("/trades/{id}/reject"),

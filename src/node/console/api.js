@@ -3,6 +3,10 @@
 
 /** True if `synod up` served the page. */
 export const IN_LAB = document.documentElement.hasAttribute("data-lab");
+/** True if `synod console` served the page. */
+export const IS_RELAYED = document.documentElement.hasAttribute("data-relay");
+/** True if the server leads to every node, so that the user chooses the one to act as. */
+export const HAS_CHOICE = IN_LAB || IS_RELAYED;
 
 const READ_TIMEOUT_MS = 5000;
 /** Longer than the 30 s within which a node answers. */
@@ -39,7 +43,10 @@ export function ignoreFailure(error) {
 }
 
 /** @param {number} node @param {string} path */
-export const at = (node, path) => (IN_LAB ? `/nodes/${node}${path}` : path);
+export const at = (node, path) => (HAS_CHOICE ? `/nodes/${node}${path}` : path);
+
+/** The URL of a request in a node's name, which any other node refuses. @param {number} node @param {string} path */
+export const asNode = (node, path) => `${at(node, path)}?node=${node}`;
 
 /** @returns {never} */
 export function noResponse() {

@@ -1,5 +1,6 @@
 // Sums up the cluster in one sentence, and the members' attestation in one word. These functions have no side effects.
 
+import { HAS_CHOICE } from "./api.js";
 import { capital, nodeList, plural, shortHex, time } from "./format.js";
 
 /** @import { Evidence, Member, Status, Tone } from "./types.js" */
@@ -61,7 +62,7 @@ export function homeProblem(state) {
   const [own, process] = [statuses.get(home), lab?.nodes.find(node => node.id === home)?.state];
   if (unreachableSince) return "is unreachable";
   if (process && process !== "running") return `is ${process}`;
-  if (!own) return lab ? "does not respond" : "";
+  if (!own) return lab || statuses.size ? "does not respond" : "";
   if (own.phase === "waiting_for_majority") return "has no quorum";
   if (own.phase !== "serving" || own.muted) return "is not serving";
   return isStalled(state, home) ? "is stalled" : "";
@@ -71,8 +72,10 @@ export function homeProblem(state) {
 export function assess(state) {
   const cluster = assessCluster(state);
   const problem = homeProblem(state);
-  if (!problem || !state.lab || !state.status?.takes_writes || !state.statuses.size || state.unreachableSince) return cluster;
-  const own = `You act as node ${state.home}, which ${problem}, so your writes may fail. Choose another node at the top.`;
+  const isSeenByAnother = state.lab ? state.status?.takes_writes : !state.statuses.has(state.home);
+  if (!problem || !isSeenByAnother || !state.statuses.size || state.unreachableSince) return cluster;
+  const remedy = HAS_CHOICE ? "Choose another node at the top." : "Reload the page to act as the node that responds.";
+  const own = `You act as node ${state.home}, which ${problem}, so your writes may fail. ${remedy}`;
   const detail = `${cluster.detail.replace("Writes commit", "Writes commit at the others")} ${own}`;
   return cluster.name === "healthy" ? health("degraded", `Node ${state.home} ${problem}.`, own) : { ...cluster, detail };
 }

@@ -1,6 +1,6 @@
 // The Ledger view: the trade form, balances, open offers and the history of writes.
 
-import { ApiError, IN_LAB, Writer, at, isUndecided, post } from "./api.js";
+import { ApiError, IN_LAB, Writer, asNode, isUndecided, post } from "./api.js";
 import { byId, field, html, onClick, report, show } from "./dom.js";
 import { capital, number, outcome, plural, time, tradeSentence } from "./format.js";
 import { parseAmount, parseNote, parsePartner, parsePrice } from "./input.js";
@@ -72,7 +72,7 @@ async function offer() {
   if (!body) return;
   report("traded", "neutral", "Sending the offer…");
   try {
-    const { trade } = await writer.send(at(node, "/trades"), body, JSON.stringify([node, body]));
+    const { trade } = await writer.send(asNode(node, "/trades"), body, JSON.stringify([node, body]));
     awaited = { offer: trade, after };
     // Another submit would get a new idempotency key, so it must not find the same offer in the form.
     field("amount").value = "";
@@ -88,7 +88,7 @@ async function offer() {
 /** @param {DOMStringMap} button */
 async function answer({ node, trade, action }) {
   try {
-    await post(at(Number(node), `/trades/${trade}/${action}`));
+    await post(asNode(Number(node), `/trades/${trade}/${action}`));
     report("answered", "ok", `Node ${node} ${action === "cancel" ? "cancelled" : `${action}ed`} offer ${trade}.`);
     // The button disappears with its offer. From the list, Tab leads to the remaining offers.
     if (document.activeElement?.matches(`body, [data-trade="${trade}"]`)) byId("open").focus({ preventScroll: true });

@@ -1,7 +1,7 @@
 // Starts the console, and draws what all views share: navigation, the attestation strip and the health banner.
 
 import * as admin from "./admin.js";
-import { IN_LAB, post } from "./api.js";
+import { HAS_CHOICE, IN_LAB, post } from "./api.js";
 import * as attestation from "./attestation.js";
 import * as dom from "./dom.js";
 import { assess, clusterTrust, homeProblem } from "./health.js";
@@ -53,8 +53,10 @@ function renderHealth() {
 }
 
 function renderHome() {
-  if (!state.lab) return show("who", !IN_LAB && state.home > 0 && `Node ${state.home}`);
-  const ids = new Set([...state.lab.nodes.map(node => node.id), state.home]);
+  if (!HAS_CHOICE) return show("who", state.home > 0 && `Node ${state.home}`);
+  const known = state.lab?.nodes.map(node => node.id) ?? state.members.map(member => member.token_id);
+  if (!state.lab && !state.status) return;
+  const ids = new Set([...known, state.home]);
   show("home", ...[...ids].map(id => html("option", { value: id }, `Act as node ${id}`)));
   byId("home").hidden = false;
   field("home").value = String(state.home);
@@ -70,7 +72,8 @@ function renderStaleMarks() {
 
 /** The choice of a node is part of the address, so that it survives a reload. */
 function initHome() {
-  if (IN_LAB) state.home = Number(/^[1-9]\d*$/.exec(new URLSearchParams(location.search).get("node") ?? "") ?? 1);
+  const chosen = /^[1-9]\d*$/.exec(new URLSearchParams(location.search).get("node") ?? "");
+  if (HAS_CHOICE) state.home = Number(chosen ?? (IN_LAB ? 1 : 0));
   byId("home").addEventListener("change", () => {
     actAs(Number(field("home").value));
     history.replaceState(null, "", `?node=${state.home}${location.hash}`);

@@ -1,7 +1,7 @@
 // Keeps the state current. Three loops poll the cluster, the ledger and the trace. The event stream of the home node
 // wakes them, so a change shows at once.
 
-import { ApiError, IN_LAB, at, forEachLimited, get, hasApiToken, ignoreFailure, repeat } from "./api.js";
+import { ApiError, IN_LAB, IS_RELAYED, at, forEachLimited, get, hasApiToken, ignoreFailure, repeat } from "./api.js";
 import { EventStream } from "./events.js";
 import { memberProblem } from "./health.js";
 import { stalledMembers } from "./progress.js";
@@ -62,7 +62,8 @@ async function pollCluster() {
   const sendsToken = hasApiToken();
   try {
     const statuses = await fetchStatuses();
-    if (!IN_LAB) [state.home] = statuses.keys();
+    // The first node that responds stays the page's node, whichever responds later.
+    state.home ||= [...statuses.keys()][0];
     const [home, isFirst] = [state.home, !state.statuses.size && statuses.size > 0];
     const leaders = [...statuses.values()].filter(status => status.takes_writes);
     const observer = leaders.toSorted((a, b) => b.term - a.term)[0] ?? statuses.get(home) ?? [...statuses.values()][0];
@@ -100,7 +101,11 @@ async function fetchStatuses() {
   const statuses = new Map();
   /** @param {Status} status */
   const add = status => statuses.set(status.token_id, status);
-  if (!IN_LAB) return add(await get("/status"));
+  if (!IN_LAB) {
+    const own = IS_RELAYED && state.home > 0 && (await get(at(state.home, "/status")).catch(ignoreFailure));
+    // While the page's node is down, `synod console` finds another that can report on the cluster.
+    return add(own || (await get("/status")));
+  }
   await fetchLab();
   const running = state.lab?.nodes.filter(node => node.state === "running") ?? [];
   await forEachLimited(running, ({ id }) => get(at(id, "/status")).then(add, ignoreFailure));

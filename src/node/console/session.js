@@ -78,7 +78,7 @@ function clearPastFailures() {
 
 /** Reports that nothing can be sent, if the node that the page acts as does not run. @param {string} output */
 export function refuseIfDown(output) {
-  if (!state.lab || state.statuses.has(state.home)) return false;
+  if ((!state.lab && !state.statuses.size) || state.statuses.has(state.home)) return false;
   const node = state.home;
   const text = `Nothing was sent: node ${node} ${homeProblem(state)}. Start or resume it, or act as another node.`;
   reportUntil(output, text, () => state.home !== node || state.statuses.has(node));

@@ -14,7 +14,7 @@ export const state = {
   /** The status of each node that responded to the last poll. */
   statuses: /** @type {Map<number, Status>} */ (new Map()),
   lab: /** @type {Lab | null} */ (null),
-  /** The node whose data is shown and that receives writes. Under `synod up`, only the user changes it. */
+  /** The node whose data is shown and that receives writes. Only the user changes it. */
   home: 0,
   /** The members that do not keep up with the observer's log. */
   stalled: /** @type {number[]} */ ([]),

@@ -119,9 +119,9 @@ pub(super) fn all() -> Vec<Route> {
         GET "/balances" Protected ledger::balances, READ => "List all members' balances", replicated::<Balances>();
         GET "/trades" Protected ledger::trades, PAGED_READ
             => "List finished trades, oldest first, and pending trades", replicated::<TradesPage>();
-        POST "/trades" Protected trades::offer => "Offer one or more trades", trade_offer();
-        POST "/trades/{id}/{word}" | "/trades/{id}/accept|reject|cancel" Protected trades::decide
-            => "Accept, reject or cancel a pending trade", message().errors(&[NO_ROUTE, NOTHING_SAID]);
+        POST "/trades" Protected trades::offer, &["node"] => "Offer one or more trades", trade_offer();
+        POST "/trades/{id}/{word}" | "/trades/{id}/accept|reject|cancel" Protected trades::decide, &["node"]
+            => "Accept, reject or cancel a pending trade", message().errors(&[NO_ROUTE, NOTHING_SAID, WRONG_NODE]);
         POST "/sessions" Protected counter::sessions::open => "Open a client session",
             json::<Session>().errors(&[BAD_SESSION, TOO_MANY_SESSIONS, NOT_NOW, OUTCOME_UNKNOWN]);
         DELETE "/sessions/{session}" Protected counter::sessions::close => "Close a client session, if it is open",

@@ -12,7 +12,7 @@ use orders::Outcome;
 use serde::Serialize;
 use synod_api::errors::{
     CANNOT_TRADE, Fault, INSUFFICIENT, KEY_USED, NO_ROUTE, NOTHING_SAID, OUTCOME_UNKNOWN,
-    SELF_TRADE, TRADE_EXPIRED, TRADE_REFUSED, UNKNOWN_NODE,
+    SELF_TRADE, TRADE_EXPIRED, TRADE_REFUSED, UNKNOWN_NODE, WRONG_NODE,
 };
 use synod_api::types::{Trade, TradeEnd, TradeStatus};
 use synod_ledger::TradeDecision;
@@ -22,11 +22,28 @@ use synod_wire::trade::BadTradeId;
 /// Bytes to reserve for each trade in a response.
 const ROW_LEN: usize = 512;
 
+/// Refuses a request whose parameter `node` names another node. A node trades only its own credits.
+///
+/// The name is in the query, because an earlier release refuses an unknown parameter, but would ignore a header.
+fn check_addressee(backend: &Shared, uri: &Uri) -> Result<(), Problem> {
+    let Some(named) = Parameters::of(uri)?.single("node", synod_input::integer)? else {
+        return Ok(());
+    };
+    match backend.boot().token {
+        Token(own) if own == named => Ok(()),
+        Token(own) => Err(Problem::of(&WRONG_NODE).detail(format!(
+            "The request is in the name of node {named}, but has reached node {own}. Nothing was done."
+        ))),
+    }
+}
+
 pub(super) async fn offer(
     State(backend): State<Shared>,
+    uri: Uri,
     headers: HeaderMap,
     body: Bytes,
 ) -> Result<Response, Problem> {
+    check_addressee(&backend, &uri)?;
     let requests = trade::read(&body, &headers)?;
     match requests {
         TradeRequests::One(order) => {
@@ -96,8 +113,10 @@ fn row(outcome: Outcome) -> Row {
 /// `POST /trades/<id>/accept`, `reject` or `cancel`.
 pub(super) async fn decide(
     State(backend): State<Shared>,
+    uri: Uri,
     path: Result<Path<(String, String)>, PathRejection>,
 ) -> Result<Json<Value>, Problem> {
+    check_addressee(&backend, &uri)?;
     let unknown = |why: &str| {
         Problem::of(&NO_ROUTE).detail(format!(
             "{why}. Use POST /trades/<id>/accept, reject or cancel."

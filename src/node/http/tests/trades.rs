@@ -13,6 +13,17 @@ async fn trade(api: &Api, body: &str) -> Answer {
 const SELL: &str = r#"{"type":"sell","with":2,"amount":2.5}"#;
 
 #[tokio::test]
+async fn a_request_in_another_nodes_name_is_refused() {
+    let api = api().await;
+    for (path, body) in [("/trades", SELL), ("/trades/1-1-3/cancel", "")] {
+        let send =
+            async |query: &str| raw(api.address, &posting(&format!("{path}{query}"), body)).await;
+        assert_eq!(send("?node=2").await.json()["code"], "wrong-node");
+        assert_eq!(send("?node=1").await.status, send("").await.status);
+    }
+}
+
+#[tokio::test]
 async fn balances_and_clock_are_shown_with_whole_watt_hours_and_tokens_as_keys() {
     let api = api().await;
     assert_eq!(

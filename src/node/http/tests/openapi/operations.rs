@@ -274,6 +274,7 @@ pub(crate) fn trade_offer() -> Operation {
             UNKNOWN_NODE,
             INSUFFICIENT,
             CANNOT_TRADE,
+            WRONG_NODE,
             KEY_USED,
             NOT_NOW,
             OUTCOME_UNKNOWN,

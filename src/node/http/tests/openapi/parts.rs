@@ -192,6 +192,13 @@ pub(super) fn parameters() -> Value {
         ),
         (
             "query",
+            "node",
+            "The token id of the node in whose name the request is made. Any other node refuses it",
+            json!({ "type": "integer", "minimum": 0 }),
+            json!(1),
+        ),
+        (
+            "query",
             "serializable",
             "Require only local reads, and no quorum",
             json!({ "type": "boolean", "default": false }),

@@ -14,6 +14,7 @@ use std::net::SocketAddr;
 use synod_api::errors::{Fault, NO_ROUTE};
 use synod_api::problem::Problem;
 use synod_command::runtime::spawn;
+use synod_node::console::split_node;
 use tokio::net::TcpStream;
 
 const NODE_DOWN: Fault = Fault {
@@ -43,7 +44,7 @@ const HOP_BY_HOP: [&str; 6] = [
 pub(super) async fn forward(State(lab): State<Lab>, request: Request) -> Result<Response, Problem> {
     let no_node =
         || Problem::of(&NO_ROUTE).detail("There is no such node. GET /lab lists the nodes.");
-    let (id, target) = split(request.uri()).ok_or_else(no_node)?;
+    let (id, target) = split_node(request.uri()).ok_or_else(no_node)?;
     let node = lab
         .view
         .borrow()
@@ -63,13 +64,6 @@ pub(super) async fn forward(State(lab): State<Lab>, request: Request) -> Result<
     remove_hop_by_hop(response.headers_mut());
     // An event stream from a paused node would stay open and silent, and use up one of the browser's connections.
     Ok(response.map(|body| Body::from_stream(body.into_data_stream().take_until(paused(lab, id)))))
-}
-
-/// Splits `/nodes/2/log?from=1` into the node and its own path. The path is not normalised, as a signature covers it.
-fn split(uri: &Uri) -> Option<(u64, Uri)> {
-    let rest = uri.path_and_query()?.as_str().strip_prefix("/nodes/")?;
-    let (id, target) = rest.split_at_checked(rest.find('/')?)?;
-    Some((id.parse().ok()?, target.parse().ok()?))
 }
 
 async fn send(api: SocketAddr, target: Uri, mut request: Request) -> anyhow::Result<Response> {
