@@ -26,7 +26,7 @@ SYNOD_FUNCTION = """synod() {{
   case "$*" in deploy*--keystore*) set -- "$@" --rpc-ca={site}/rpc-ca.pem --timeout={timeout}s ;; esac
   command synod "$@"
 }}"""
-SPARE_HOST = 5
+NODE_HOSTS, COPY_HOSTS, SPARE_HOST = (1, 2, 3, 4), (5, 6), 7
 
 
 class Reader(guide.Reader):
@@ -85,8 +85,9 @@ def describe(reader: Reader) -> None:
     file["webhook"] = "https://rpc1.test:1/"
     file["backup"] |= {"to": f"{url}/cluster", "ca": "rpc-ca.pem", "interval": "1m"}
     file["app"]["shop"] |= {"bucket": f"{url}/shop", "bucket-ca": "rpc-ca.pem"}
-    file["app"]["shop"]["host"]["5"] = site.node_on(2)
-    file["node"] = {str(number): site.node_on(number) for number in range(1, SPARE_HOST)}
+    tables = file["app"]["shop"]["host"]
+    tables |= {name: site.node_on(number) for name, number in zip(tables, COPY_HOSTS, strict=True)}
+    file["node"] = {str(number): site.node_on(number) for number in NODE_HOSTS}
     file["options"] |= site.options
     reader.file = file
     reader.save_file()
@@ -153,7 +154,7 @@ def lose_everything(reader: Reader) -> None:
 def recover(reader: Reader) -> None:
     reader.follow("tar -xzf")
     refusal = reader.run("synod deploy --restore --keystore owner.json  # exits with 1")
-    names = ["synod-1", "synod-2", "synod-4", "synod-3-r1", "synod-shop-1", "synod-shop-5"]
+    names = ["synod-1", "synod-2", "synod-4", "synod-3-r1", "synod-shop-1", "synod-shop-2"]
     assert re.findall(r"(?m)^  (\S+): ", refusal) == names and "--absent all" in refusal, refusal
     plan = reader.run("synod deploy --plan --restore --absent all --keystore owner.json")
     assert re.findall(r"(?m)^absent +(\S+): ", plan) == names, plan

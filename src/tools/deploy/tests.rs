@@ -150,6 +150,17 @@ fn a_file_for_hardware_must_name_each_unsafe_choice() {
 }
 
 #[test]
+fn the_templates_give_the_copies_hosts_of_their_own() {
+    for kind in [Kind::Dstack, Kind::Phala, Kind::Simulator] {
+        let (_, rest) = file::template(kind).split_once("# [app.shop]").unwrap();
+        let example = rest.split("\n\n").next().unwrap().replace("\n#", "\n");
+        let example: toml::Table = example.parse().unwrap();
+        assert!(!example.contains_key("hosts"));
+        assert_eq!(example["app"]["shop"]["host"].as_table().unwrap().len(), 2);
+    }
+}
+
+#[test]
 fn anchor_pause_replaces_the_reserve_unless_the_file_turns_it_off() {
     for (options, pause, reserve) in [
         ("", "true", None),

@@ -249,7 +249,7 @@ fn hosts(table: &mut Section<'_>, name: &str, spec: &Spec) -> BTreeMap<u64, Node
         Ok(())
     });
     if all.is_empty() && !is_listed {
-        table.report("hosts", format!("this setting is missing. Write hosts = [1, 2] for the hosts of those nodes, or [{noun}.1]"));
+        table.report("hosts", format!("this setting is missing. Give each copy a host that runs no node, in the tables [{noun}.1] and [{noun}.2]"));
     }
     all
 }
