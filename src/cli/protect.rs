@@ -82,7 +82,7 @@ fn command() -> Command {
             flag("synod-image", "IMAGE", "Synod's image, of this release or later [default: the deployment's]"),
             flag("name", "NAME", "Name of the app; it is part of the hash [default: the file's name, or with --dir the service]"),
             flag("kms-id", "HEX", "Accept keys only from this KMS [default: the one in the deployment's policy.toml]"),
-            flag("variables-secret", "FILE", "The secret that keeps the host from setting variables. A missing file is created [default: as in the previous output, or else variables.secret]"),
+            flag("variables-secret", "FILE", "The secret that keeps the host from setting variables. A missing file is created [default: as in the previous output, or else app-compose.files/variables.secret]"),
             switch("public-logs", "Let anybody read the containers' logs through dstack"),
             flag("out", "PATH", "Where to write. The Docker Compose file goes beside it [default: app-compose.json beside FILE]"),
         ])

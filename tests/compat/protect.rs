@@ -8,6 +8,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 use synod_audit::compose::application::{Yaml, programs, syntax};
+use synod_compose::files::Files;
+use synod_compose::settings::Settings;
 use tokio::process::Child;
 
 /// A copy of one recorded application, beside its deployment.
@@ -30,10 +32,12 @@ impl Recording {
                 .status()?
                 .success()
         );
-        Ok(Self {
-            dir: copy.path().join("protect").join(example),
-            _copy: copy,
-        })
+        let dir = copy.path().join("protect").join(example);
+        // This is the upgrade step for a value that the owner has sent to dstack by hand.
+        if example == "whole" {
+            fs::write(dir.join(".env"), "POSTGRES_PASSWORD=tulip")?;
+        }
+        Ok(Self { dir, _copy: copy })
     }
 
     fn read(&self, name: &str) -> Result<String> {
@@ -106,18 +110,35 @@ fn released_files_keep_their_options_when_generated_again() -> Result<()> {
     Ok(())
 }
 
-/// A new salt would change the compose hash. The mounts are left out, because their hashes depend on who owns the clone.
+/// With another secret, no copy would start. With another key, every file would seem changed.
 #[test]
-fn released_variables_keep_their_salts() -> Result<()> {
+fn the_released_secret_and_key_are_kept() -> Result<()> {
     let recording = Recording::open("0.6.0", "files")?;
-    let read = || -> Result<_> {
-        let item = |name| recording.read(&format!("app-compose.files/{name}.json"));
-        Ok([item("dotenv")?, item("env-web")?])
+    let read = |folder: &str| -> Result<_> {
+        let file = |name| recording.read(&format!("{folder}/{name}"));
+        Ok([file("variables.secret")?, file("files.key")?])
     };
-    let released = read()?;
-    fs::remove_dir_all(recording.dir.join("app-compose.files"))?;
+    let released = read(".")?;
     recording.protect()?;
-    assert_eq!(read()?, released);
+    assert_eq!(read("app-compose.files")?, released);
+    Ok(())
+}
+
+#[test]
+fn released_variables_still_open() -> Result<()> {
+    let recording = Recording::open("0.6.0", "files")?;
+    let mut file = programs(&Yaml::parse(&recording.read("app-compose.yaml")?)?);
+    let variables = recording.read("app-compose.files/variables.env")?;
+    let packed = variables
+        .lines()
+        .filter_map(|it| it.strip_prefix("SYNOD_FILES_")?.split_once('='));
+    let files = Files::unpack(
+        &Settings::read(&file)?.files,
+        &String::from_iter(packed.map(|it| it.1)),
+    )?;
+    files.add_environments(&mut file);
+    assert!(files.variable("GREETING").is_some());
+    assert!(syntax::environment(file.get("services").get("web")).len() > 1);
     Ok(())
 }
 

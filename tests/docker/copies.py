@@ -23,11 +23,14 @@ class Stage:
 
     def __init__(self, cluster: clusters.Cluster, folder: Path) -> None:
         self.cluster, self.folder = cluster, folder
+        # The variables that carry the private values of each measured file.
+        self._packed: dict[str, dict[str, str]] = {}
 
-    def protect(self, name: str, text: str, *flags: str, guard: Sequence[str] = ()) -> Json:
+    def protect(self, name: str, text: str, *flags: str, guard: Sequence[str] = (), dotenv: str = "") -> Json:
         folder = self.folder / name
         folder.mkdir(exist_ok=True)
         (folder / "compose.yaml").write_text(text)
+        (folder / ".env").write_text(dotenv)
         images.pull(images.ENGINE)
         options = [f"--deployment={self.cluster.data}", f"--synod-image={images.synod()}"]
         options += [] if "--sidecar" in flags else [f"--owner={OWNER}"]
@@ -36,12 +39,15 @@ class Stage:
         run(SYNOD, "compose", folder / "app-compose.json")
         manifest = dict(json.loads((folder / "app-compose.json").read_text()))
         machine.write(machine.INIT_SCRIPT, manifest["init_script"])
+        packed = "".join(it.read_text() for it in folder.glob("app-compose.files/variables.env"))
+        self._packed[manifest["docker_compose_file"]] = dict(re.findall(r"(?m)^(SYNOD_FILES_\d)=(.*)$", packed))
         return manifest
 
     def variables(self, manifest: Json, **own: str) -> dict[str, str]:
         """Those that dstack would pass on."""
         nodes = ",".join(f"https://{OUTSIDE}:{port}" for port in self.cluster.ports)
         own = {"SYNOD_GUARD_NODES": nodes, "SYNOD_SIDECAR_NODES": nodes} | own
+        own |= self._packed.get(manifest["docker_compose_file"], {})
         own["SYNOD_VARIABLES_SECRET"] = (self.folder / "secret").read_text().strip()
         return {name: it for name, it in own.items() if name in manifest["allowed_envs"]}
 

@@ -52,9 +52,9 @@ class Shop:
         for image in ("nginx:1.28", "postgres:17", "redis:8.2"):
             images.pull(image)
         text = text.replace("registry.example/shop:1", images.example("shop")).replace("redis:8", "redis:8.2")
-        manifest = stage.protect("shop", text)
+        manifest = stage.protect("shop", text, dotenv=f"POSTGRES_PASSWORD={PASSWORD}")
         self._stage = stage
-        self.holder, self.standby = (Copy(stage, it, manifest, POSTGRES_PASSWORD=PASSWORD) for it in (1, 2))
+        self.holder, self.standby = (Copy(stage, it, manifest) for it in (1, 2))
         self._acknowledged: list[str] = []
         # The copies that have accepted each connection.
         self._accepted: list[list[str]] = []

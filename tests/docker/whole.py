@@ -26,6 +26,7 @@ volumes:
   data:
 x-synod:
   own-tls: [6379]
+  unsafe: [open-database]
 """
 
 

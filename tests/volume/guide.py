@@ -126,11 +126,12 @@ def follow(reader: Reader) -> None:
 
     reader.variables["OWNER"] = OWNER
     reader.run("ln -s $DATA deploy")
+    reader.run("echo POSTGRES_PASSWORD=tulip >examples/postgres/.env")
     protect = "synod compose protect examples/postgres/compose.yaml --deployment deploy --owner $OWNER"
     reader.run(f"{protect} --synod-image synod@sha256:{'04' * 32}")
     reader.run("synod compose examples/postgres/app-compose.json")
     written = json.loads((reader.home / "examples/postgres/app-compose.json").read_text())
-    assert "--compose=" in written["docker_compose_file"] and "POSTGRES_PASSWORD" in written["allowed_envs"]
+    assert "--compose=" in written["docker_compose_file"] and "SYNOD_FILES_1" in written["allowed_envs"]
     assert next(reader.commands, None) is None, "the page has a command that this test does not run"
 
 

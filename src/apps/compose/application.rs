@@ -2,6 +2,7 @@
 //! the file through this module, so they agree on what is protected.
 
 use crate::databases::{self, Database, Findings};
+use crate::logins::{self, View};
 use crate::paths::{DIR, LOCAL, ROOT, VOLUMES};
 use crate::ports::{self, Port};
 use crate::settings::{self, KEY, Settings, Storage};
@@ -24,7 +25,7 @@ pub struct Application {
     pub guest_paths: Vec<GuestPath>,
     pub ports: Vec<Port>,
     pub databases: Vec<Database>,
-    /// The variables that dstack must pass to guard.
+    /// The variables that Docker Compose needs for the file. Only the gateway's domain comes from dstack.
     pub variables: BTreeSet<String>,
     pub findings: Findings,
 }
@@ -79,11 +80,15 @@ impl Application {
         check_files(&file, &settings, &names)?;
         let known = Vec::from_iter(names.iter().map(String::as_str));
         require_known("presets", settings.presets.keys(), "service", &services)?;
+        require_known("public", settings.public.keys(), "service", &services)?;
         require_known("jobs", settings.jobs.iter(), "service", &services)?;
         require_known("caches", settings.caches.iter(), "service", &services)?;
         require_known("volumes", settings.volumes.keys(), "mounted volume", &known)?;
         check_first_files(&settings, &known)?;
         let databases = databases::find(&file, &settings, &mut findings);
+        findings
+            .faults
+            .extend(logins::check(&file, &settings, &[], View::Measured));
         let ports = ports::read(&file, &mut findings.warnings)?;
         ports::check_tls(&ports, &settings)?;
         for (service, port) in ports::without_tls(&file, &settings) {
@@ -109,7 +114,7 @@ impl Application {
         Ok(Self {
             volumes: volumes.collect(),
             ports,
-            variables: variables::from_dstack(&file, settings.gateway_domain.is_some()),
+            variables: variables::needed(&file, &settings),
             file,
             settings,
             guest_paths,
@@ -214,7 +219,11 @@ fn check_files(file: &Yaml, settings: &Settings, volumes: &BTreeSet<String>) -> 
         );
         uses.insert(item);
     }
-    match settings.files.keys().find(|it| !uses.contains(*it)) {
+    match settings
+        .files
+        .keys()
+        .find(|it| !uses.contains(files::split_name(it).0))
+    {
         Some(name) => bail!("{KEY}: files: nothing uses {name}. {REGENERATE}"),
         None => Ok(()),
     }

@@ -1,7 +1,8 @@
 //! Decides what each database of an application needs, and finds those that could lose acknowledged writes.
 
-use crate::presets::{Preset, REDIS};
-use crate::servers::Server;
+use crate::presets::{MONGODB, POSTGRES, Preset, REDIS, Variable};
+use crate::risks::Risk;
+use crate::servers::{Server, image_name};
 use crate::settings::{KEY, Settings, Storage};
 use crate::syntax::{self, Mount, Source};
 use crate::yaml::Yaml;
@@ -31,6 +32,7 @@ pub fn find(file: &Yaml, settings: &Settings, findings: &mut Findings) -> Vec<Da
     let mut found = Vec::new();
     for server in Server::all(file, settings) {
         let (name, preset, service) = (server.name, server.preset, server.service());
+        findings.faults.extend(misplaced_mount(&server));
         let (folder, volume) = match place_of_data(&server) {
             Ok(place) => place,
             Err(_) if settings.caches.contains(name) => continue,
@@ -76,11 +78,52 @@ fn fault(name: &str, reason: &str) -> String {
     format!("{name}: {reason}. If its data may be lost, add `caches: [{name}]` to {KEY}")
 }
 
-/// The fault of a server that answers before it has synced, unless it is a cache.
+/// The fault of a server that may answer before it has synced, unless the file accepts that.
 pub fn unsynced(server: &Server<'_>, settings: &Settings) -> Option<String> {
+    let (name, is_mongodb) = (server.name, *server.preset == MONGODB);
+    if settings.caches.contains(name)
+        || is_mongodb && settings.risks.contains(&Risk::UnsyncedMongodb)
+    {
+        return None;
+    }
+    if let Some(place) = server.hidden_setting() {
+        let why = format!(
+            "a private value in {place} could turn syncing off. Write each option's name in the compose file, and use \
+             variables only for their values"
+        );
+        return Some(fault(name, &why));
+    }
     let why = "it answers before it has synced, so a failover would lose acknowledged writes";
-    (!server.syncs() && !settings.caches.contains(server.name))
-        .then(|| fault(server.name, &format!("{why}. {}", server.preset.advice)))
+    (!server.syncs()).then(|| fault(name, &format!("{why}. {}", server.preset.advice)))
+}
+
+/// From release 18 on, PostgreSQL's image exits if a volume is at the earlier data folder, unless PGDATA is changed.
+fn misplaced_mount(server: &Server<'_>) -> Option<String> {
+    const FIRST_RELEASE: u32 = 18;
+    let (service, earlier) = (server.service(), POSTGRES.folders[0]);
+    let release = match server.setting(Variable::Folder) {
+        Some(folder) => folder
+            .strip_prefix("/var/lib/postgresql/")?
+            .strip_suffix("/docker")?
+            .to_owned(),
+        None if image_name(service) == Some(POSTGRES.name) => {
+            let (_, tag) = service
+                .get("image")
+                .text()?
+                .split('@')
+                .next()?
+                .rsplit_once(':')?;
+            String::from_iter(tag.chars().take_while(char::is_ascii_digit))
+        }
+        None => return None,
+    };
+    let is_mounted = Mount::all(service).iter().any(|it| it.target == earlier);
+    (is_mounted && release.parse::<u32>().ok()? >= FIRST_RELEASE).then(|| {
+        format!(
+            "{}: PostgreSQL {release} does not start with a volume at {earlier}. Mount it at /var/lib/postgresql",
+            server.name
+        )
+    })
 }
 
 /// Reports a service that may run a database, although it has no preset.
@@ -88,7 +131,8 @@ pub fn check_without_preset(file: &Yaml, name: &str, settings: &Settings, findin
     if Server::all(file, settings).iter().any(|it| it.name == name) {
         return;
     }
-    match Server::any_redis(file, name) {
+    match Server::unsynced_by_default(file, name) {
+        Some(server) if *server.preset == MONGODB => findings.faults.extend(unsynced(&server, settings)),
         Some(server) if server.syncs() || settings.caches.contains(name) => {}
         // The preset keeps the dump, which Redis would ignore if the owner only turned the log on.
         Some(_) => findings.faults.push(fault(
@@ -111,7 +155,7 @@ fn check_own_command(file: &Yaml, name: &str, settings: &Settings, findings: &mu
     else {
         return;
     };
-    let list = match *server.preset == REDIS || server.seems_to_serve() {
+    let list = match [&REDIS, &MONGODB].contains(&server.preset) || server.seems_to_serve() {
         true => &mut findings.faults,
         false => &mut findings.warnings,
     };
@@ -134,6 +178,16 @@ fn place_of_data(server: &Server<'_>) -> Result<(String, String), String> {
             .filter(|it| syntax::is_within(folder, &it.target));
         Some((folder.clone(), above.max_by_key(|it| it.target.len())?))
     };
+    let is_kept =
+        |folder: &String| holder(folder).is_some_and(|it| matches!(it.1.source, Source::Volume(_)));
+    if let Some(log) = server
+        .setting(Variable::LogFolder)
+        .filter(|it| !is_kept(it))
+    {
+        return Err(format!(
+            "no volume holds its write-ahead log. Mount one at {log}"
+        ));
+    }
     match folders.iter().find_map(holder) {
         Some((
             folder,
@@ -143,6 +197,9 @@ fn place_of_data(server: &Server<'_>) -> Result<(String, String), String> {
                 ..
             },
         )) => Ok((folder, name.clone())),
+        _ if folders[0] == "/" => Err(
+            "no volume holds its data. Mount one, and name its path as `working_dir`".to_owned(),
+        ),
         _ => Err(format!(
             "no volume holds its data, so each start would begin empty. Mount one at {}",
             folders[0]

@@ -5,13 +5,16 @@
 //!
 //! | name | content | use |
 //! |---|---|---|
-//! | `dotenv` | variables | Docker Compose substitutes them in the file. |
-//! | `env-SERVICE` | variables | They join the service's `environment`, which overrides them. |
+//! | `dotenv=NAME` | a variable of `.env` | Docker Compose substitutes it in the file. |
+//! | `env-SERVICE=NAME` | a variable, as text of a compose file | It joins the service's `environment`. |
 //! | `file-…` | a file or a folder | Services mount it read-only from [`path`]. |
 //! | `volume-VOLUME` | a folder | Guard copies it into that volume. |
+//!
+//! Release 0.6.0 wrote `dotenv` and `env-SERVICE` without a name. Such an item has any number of literal values.
 
+use crate::settings::KEY;
 use crate::syntax::{self, Mount, Source};
-use crate::yaml::Yaml;
+use crate::yaml::{self, Yaml};
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use base64::Engine;
 use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD};
@@ -47,6 +50,9 @@ pub struct Item {
     pub salt: String,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub variables: BTreeMap<String, String>,
+    /// Whether the value has no quotes in the compose file. Docker Compose then reads `True` as `true`, and `1.10` as `1.1`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_unquoted: bool,
     /// A folder comes before its content.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub entries: Vec<Entry>,
@@ -125,6 +131,31 @@ impl Item {
 
 pub fn hash(bytes: impl AsRef<[u8]>) -> String {
     hex::encode(Sha256::digest(bytes))
+}
+
+/// Splits an item's name into its use, and the name of its variable if it has one.
+pub fn split_name(item: &str) -> (&str, Option<&str>) {
+    item.split_once('=')
+        .map_or((item, None), |it| (it.0, Some(it.1)))
+}
+
+/// Describes an item that holds variables.
+pub fn describe_variable(item: &str) -> Option<String> {
+    let (usage, name) = split_name(item);
+    let place = match usage.strip_prefix(ENVIRONMENT) {
+        Some(service) => format!("the service {service}"),
+        None => (usage == DOTENV).then(|| ".env".to_owned())?,
+    };
+    Some(format!("{} of {place}", name.unwrap_or("any variable")))
+}
+
+/// The names of the variables that a service of a measured file gets in private.
+pub fn private_names<'a>(file: &'a Yaml, service: &str) -> Vec<&'a str> {
+    let items = file.get(KEY).get("files").entries().iter();
+    let own = items
+        .map(|it| split_name(&it.0))
+        .filter(|it| it.0.strip_prefix(ENVIRONMENT) == Some(service));
+    own.filter_map(|it| it.1).collect()
 }
 
 /// Where guard's container has a read-only item.
@@ -246,23 +277,42 @@ impl Files {
         hashes.iter().map(item).collect::<Result<_>>().map(Self)
     }
 
-    /// The value with which Docker Compose substitutes a variable. `sent` is dstack's, which wins as a shell's does. The
-    /// providers send every variable of the file, so beside a `.env` an empty one counts as unset.
-    pub fn variable(&self, name: &str, sent: Option<String>) -> Option<String> {
-        match self.0.get(DOTENV) {
-            Some(item) => sent
-                .filter(|it| !it.is_empty())
-                .or(item.variables.get(name).cloned()),
-            None => sent,
-        }
+    /// Adds the item for one variable. `usage` is [`DOTENV`], or [`ENVIRONMENT`] and a service.
+    pub fn add_variable(&mut self, usage: &str, name: &str, value: &Yaml) {
+        let text = value.text().unwrap_or_default();
+        let item = Item {
+            variables: [(name.to_owned(), text.to_owned())].into(),
+            is_unquoted: matches!(value, Yaml::Plain(_)) && yaml::may_be_typed(text),
+            ..Item::default()
+        };
+        self.0.insert(format!("{usage}={name}"), item);
     }
 
-    /// Adds each service's private variables to its `environment`.
+    /// The value with which Docker Compose substitutes a variable.
+    pub fn variable(&self, name: &str) -> Option<String> {
+        let item = self
+            .0
+            .get(&format!("{DOTENV}={name}"))
+            .or(self.0.get(DOTENV));
+        item?.variables.get(name).cloned()
+    }
+
+    /// Adds each service's private variables to its `environment`. An item sets only the variable that its name shows.
     pub fn add_environments(&self, file: &mut Yaml) {
-        for (name, service) in file.entry("services").entries_mut() {
-            let item = self.0.get(&format!("{ENVIRONMENT}{name}"));
-            for (name, value) in item.iter().flat_map(|it| &it.variables) {
-                syntax::add_variable(service, &syntax::escape(name), syntax::escape(value));
+        for (key, item) in &self.0 {
+            let (usage, shown) = split_name(key);
+            let Some(service) = usage.strip_prefix(ENVIRONMENT) else {
+                continue;
+            };
+            for (name, text) in &item.variables {
+                let value = match shown {
+                    Some(shown) if shown != name => continue,
+                    Some(_) if item.is_unquoted => Yaml::Plain(text.clone()),
+                    Some(_) => Yaml::Text(text.clone()),
+                    None => Yaml::Text(syntax::escape(text)),
+                };
+                let service = file.entry("services").entry(service);
+                syntax::add_variable(service, &syntax::escape(name), value);
             }
         }
     }

@@ -27,7 +27,7 @@ pub(crate) fn read(file: &Yaml, warnings: &mut Vec<String>) -> Result<Vec<Port>>
     let mut ports: Vec<Port> = Vec::new();
     for (name, service) in file.get("services").entries() {
         for item in service.get("ports").items() {
-            let place = || format!("{name}: port {}", item.scalars().join(" "));
+            let place = || format!("{name}: port {}", describe(item));
             let pairs = pairs(item).with_context(place)?;
             if pairs.is_empty() {
                 warnings.push(format!(
@@ -141,14 +141,14 @@ pub fn pairs(item: &Yaml) -> Result<Vec<(u16, u16)>> {
             field("protocol"),
         ),
     };
-    ensure!(
-        protocol.is_empty() || protocol.eq_ignore_ascii_case("tcp"),
-        "guard and dstack's gateway forward only TCP. Remove this port"
-    );
     let (address, targets) = (address.trim_matches(['[', ']']), range(target)?);
     if ["", "0"].contains(&published) || address.starts_with("127.") || address == "::1" {
         return Ok(Vec::new());
     }
+    ensure!(
+        protocol.is_empty() || protocol.eq_ignore_ascii_case("tcp"),
+        "guard and dstack's gateway forward only TCP. Remove this port"
+    );
     ensure!(
         ["", "0.0.0.0", "::"].contains(&address),
         "guard listens on all addresses. Remove {address}"
@@ -159,6 +159,17 @@ pub fn pairs(item: &Yaml) -> Result<Vec<(u16, u16)>> {
         "the two ranges differ in length. Publish one port for each target"
     );
     Ok(published.zip(targets).collect())
+}
+
+/// An item of `ports` in the short form.
+pub fn describe(item: &Yaml) -> String {
+    let fields = ["host_ip", "published", "target"].map(|it| item.get(it).text());
+    let ports =
+        Vec::from_iter(item.text().into_iter().chain(fields.into_iter().flatten())).join(":");
+    match item.get("protocol").text() {
+        Some(protocol) => format!("{ports}/{protocol}"),
+        None => ports,
+    }
 }
 
 fn range(text: &str) -> Result<RangeInclusive<u16>> {

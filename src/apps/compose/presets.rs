@@ -9,10 +9,12 @@ pub struct Preset {
     pub servers: &'static [&'static str],
     /// Where the images keep their data. The first that lies in a volume counts.
     pub folders: &'static [&'static str],
-    /// The variable that moves the data.
-    pub folder_variable: Option<&'static str>,
-    /// The server's options that move it.
+    /// The server's options that move the data.
     pub folder_options: &'static [&'static str],
+    /// The variables through which the images set options of the server. The audit reads them, so they stay public.
+    pub variables: &'static [(&'static str, Variable)],
+    /// The variables that give every image's server a login. Each also has a form that ends in `_FILE`.
+    pub passwords: &'static [&'static str],
     /// Files that name a process of the previous copy, which guard has fenced.
     pub lock_files: &'static [&'static str],
     /// Whether the image's first start cannot go on after an interruption. These images listen on their network only
@@ -26,6 +28,19 @@ pub struct Preset {
     pub advice: &'static str,
 }
 
+/// What an image does with a variable.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Variable {
+    /// It names the data folder.
+    Folder,
+    /// It names the folder of the write-ahead log.
+    LogFolder,
+    /// It is the value of this option.
+    Option(&'static str),
+    /// Its words are options of the server, if the image's name or the command contains this text.
+    Options(&'static str),
+}
+
 /// An option of the server, with dashes in place of underscores.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Syncing {
@@ -34,9 +49,9 @@ pub struct Syncing {
     pub safe: &'static [&'static str],
 }
 
-pub static ALL: [&Preset; 3] = [&POSTGRES, &MYSQL, &REDIS];
+pub static ALL: [&Preset; 4] = [&POSTGRES, &MYSQL, &REDIS, &MONGODB];
 
-static POSTGRES: Preset = Preset {
+pub static POSTGRES: Preset = Preset {
     name: "postgres",
     images: &[
         "postgres",
@@ -45,9 +60,23 @@ static POSTGRES: Preset = Preset {
         "pgvector",
         "timescaledb",
     ],
-    servers: &["postgres"],
+    servers: &["postgres", "scripts/postgresql/run.sh"],
     folders: &["/var/lib/postgresql/data", "/bitnami/postgresql"],
-    folder_variable: Some("PGDATA"),
+    variables: &[
+        ("PGDATA", Variable::Folder),
+        ("POSTGRES_INITDB_WALDIR", Variable::LogFolder),
+        ("POSTGRES_HOST_AUTH_METHOD", Variable::Option("auth-method")),
+        ("POSTGRES_INITDB_ARGS", Variable::Options("")),
+        ("POSTGRES_EXTRA_FLAGS", Variable::Options("")),
+        ("POSTGRESQL_EXTRA_FLAGS", Variable::Options("")),
+        ("POSTGRESQL_INITDB_ARGS", Variable::Options("")),
+        ("POSTGRESQL_FSYNC", Variable::Option("fsync")),
+        (
+            "POSTGRESQL_SYNCHRONOUS_COMMIT_MODE",
+            Variable::Option("synchronous-commit"),
+        ),
+    ],
+    passwords: &["POSTGRES_PASSWORD", "POSTGRESQL_PASSWORD"],
     folder_options: &["-D", "data_directory", "--data-directory"],
     lock_files: &["postmaster.pid"],
     has_fragile_first_start: true,
@@ -78,14 +107,29 @@ static POSTGRES: Preset = Preset {
 static MYSQL: Preset = Preset {
     name: "mysql",
     images: &["mysql", "mysql-server", "mariadb"],
-    servers: &["mysqld", "mariadbd"],
+    servers: &[
+        "mysqld",
+        "mariadbd",
+        "scripts/mysql/run.sh",
+        "scripts/mariadb/run.sh",
+    ],
     folders: &[
         "/var/lib/mysql",
         "/bitnami/mysql",
         "/bitnami/mariadb",
         "/config/databases",
     ],
-    folder_variable: None,
+    variables: &[
+        ("MYSQL_EXTRA_FLAGS", Variable::Options("")),
+        ("MARIADB_EXTRA_FLAGS", Variable::Options("")),
+    ],
+    passwords: &[
+        "MYSQL_ROOT_PASSWORD",
+        "MYSQL_RANDOM_ROOT_PASSWORD",
+        "MARIADB_ROOT_PASSWORD",
+        "MARIADB_ROOT_PASSWORD_HASH",
+        "MARIADB_RANDOM_ROOT_PASSWORD",
+    ],
     folder_options: &["--datadir"],
     lock_files: &["mysql.sock.lock"],
     has_fragile_first_start: true,
@@ -110,7 +154,12 @@ pub static REDIS: Preset = Preset {
         "scripts/valkey/run.sh",
     ],
     folders: &["/data", "/bitnami/redis/data", "/bitnami/valkey/data"],
-    folder_variable: None,
+    variables: &[
+        ("REDIS_ARGS", Variable::Options("redis-stack")),
+        ("REDIS_EXTRA_FLAGS", Variable::Options("bitnami")),
+        ("VALKEY_EXTRA_FLAGS", Variable::Options("")),
+    ],
+    passwords: &[],
     folder_options: &["--dir"],
     lock_files: &[],
     has_fragile_first_start: false,
@@ -135,6 +184,32 @@ pub static REDIS: Preset = Preset {
     advice: "Add `--appendonly yes --appendfsync always` to its command, and leave no-appendfsync-on-rewrite off",
 };
 
+pub static MONGODB: Preset = Preset {
+    name: "mongodb",
+    images: &[
+        "mongo",
+        "mongodb",
+        "mongodb-community-server",
+        "mongodb-enterprise-server",
+        "percona-server-mongodb",
+    ],
+    servers: &["mongod", "scripts/mongodb/run.sh"],
+    folders: &["/data/db", "/bitnami/mongodb"],
+    variables: &[("MONGODB_EXTRA_FLAGS", Variable::Options("bitnami"))],
+    passwords: &[
+        "MONGO_INITDB_ROOT_PASSWORD",
+        "MONGODB_INITDB_ROOT_PASSWORD",
+        "MONGODB_ROOT_PASSWORD",
+    ],
+    folder_options: &["--dbpath"],
+    lock_files: &[],
+    has_fragile_first_start: false,
+    may_commit_on_fsync: false,
+    // No option makes the server wait for its journal. Each client decides that.
+    syncing: &[],
+    advice: "Give every client `journal=true` in its connection string, and then add `unsafe: [unsynced-mongodb]` to x-synod",
+};
+
 /// Finds a preset by its name, or by the last part of an image's name.
 pub fn named(name: &str) -> Option<&'static Preset> {
     ALL.into_iter().find(|it| it.images.contains(&name))
@@ -142,6 +217,14 @@ pub fn named(name: &str) -> Option<&'static Preset> {
 
 /// With its log on, Redis ignores its dump, and would start empty. A log may begin with a dump, so this script renames
 /// the dump if there is no log yet. Its arguments are the dump, the log, the manifest that replaces the log in Redis 7,
-/// and the image's entrypoint. Measured files contain this text.
-pub const KEEP_DUMP: &str =
+/// and the image's entrypoint. It also gives the log and its folder to the server's user, because Redis 8's image no
+/// longer does that once the folder has such a log. Measured files contain this text.
+pub const KEEP_DUMP: &str = r#"[ ! -e "$1" ] || [ -e "$2" ] || [ -e "$3" ] || mv "$1" "$2"; [ ! -e "$2" ] || chown redis "$2" "${2%/*}" 2>/dev/null || :; shift 3; exec "$@""#;
+/// The script in the files of release 0.6.0.
+const KEEP_DUMP_0_6: &str =
     r#"[ ! -e "$1" ] || [ -e "$2" ] || [ -e "$3" ] || mv "$1" "$2"; shift 3; exec "$@""#;
+
+/// Whether a word of a measured file is [`KEEP_DUMP`].
+pub fn is_dump_script(word: &str) -> bool {
+    crate::syntax::literal(word).is_some_and(|it| it == KEEP_DUMP || it == KEEP_DUMP_0_6)
+}

@@ -1,7 +1,7 @@
 //! Recognises the services that run a database server, and reads each server's options.
 
 use crate::files;
-use crate::presets::{self, KEEP_DUMP, Preset, REDIS, Syncing};
+use crate::presets::{self, MONGODB, POSTGRES, Preset, REDIS, Syncing, Variable};
 use crate::settings::{KEY, Settings};
 use crate::syntax::{self, Mount, Source};
 use crate::yaml::Yaml;
@@ -9,11 +9,6 @@ use std::path::Path;
 
 /// The stock images start these before the server.
 const LAUNCHERS: [&str; 3] = ["tini", "--", "docker-entrypoint.sh"];
-/// Bitnami's image sets these options of PostgreSQL from variables.
-const OPTION_VARIABLES: [(&str, &str); 2] = [
-    ("POSTGRESQL_FSYNC", "fsync"),
-    ("POSTGRESQL_SYNCHRONOUS_COMMIT_MODE", "synchronous-commit"),
-];
 /// These images run Redis through a script that takes no options, so they have no preset.
 const REDIS_STACK: [&str; 2] = ["redis-stack", "redis-stack-server"];
 /// A word or a mount that contains one of these configures the server through a file.
@@ -27,10 +22,17 @@ const CONFIG_MARKS: [&str; 7] = [
     "--include",
 ];
 
+/// Whether the options in the service's variables count.
+#[derive(Clone, Copy)]
+pub enum Variables {
+    Read,
+    Ignored,
+}
+
 pub struct Server<'a> {
     pub name: &'a str,
     pub preset: &'static Preset,
-    file: &'a Yaml,
+    pub(crate) file: &'a Yaml,
 }
 
 impl<'a> Server<'a> {
@@ -49,14 +51,37 @@ impl<'a> Server<'a> {
         services.iter().filter_map(server).collect()
     }
 
+    /// The services that seem to run a database, with a preset or without one.
+    pub fn every(file: &'a Yaml, settings: &Settings) -> Vec<Self> {
+        let mut found = Self::all(file, settings);
+        for (name, _) in file.get("services").entries() {
+            let has_own_script = |it: &Self| {
+                !settings.presets.contains_key(name) && !it.is_tool() && it.seems_to_serve()
+            };
+            if found.iter().all(|it| it.name != name) {
+                let by_image = Self::by_image(file, name).filter(has_own_script);
+                found.extend(Self::unsynced_by_default(file, name).or(by_image));
+            }
+        }
+        found
+    }
+
     /// The server that the service's image has. Such an image also runs clients, as in a job that makes backups.
     pub(crate) fn by_image(file: &'a Yaml, name: &'a str) -> Option<Self> {
         let preset = presets::named(image_name(file.get("services").get(name))?)?;
         Some(Self::new(file, name, preset))
     }
 
-    /// The Redis server that the service starts, whatever its preset is. The image may be one's own, or Redis Stack.
-    pub(crate) fn any_redis(file: &'a Yaml, name: &'a str) -> Option<Self> {
+    /// The Redis or MongoDB server that the service starts, whatever its preset is. The image may be one's own, or Redis
+    /// Stack.
+    pub(crate) fn unsynced_by_default(file: &'a Yaml, name: &'a str) -> Option<Self> {
+        let mongodb = Self::new(file, name, &MONGODB);
+        let is_stock = Self::by_image(file, name)
+            .is_some_and(|it| *it.preset == MONGODB && it.is_in_command());
+        if is_stock || !mongodb.is_tool() && mongodb.words().iter().any(|it| mongodb.is_server(it))
+        {
+            return Some(mongodb);
+        }
         let server = Self::new(file, name, &REDIS);
         let (image, words) = (image_name(server.service())?, server.words());
         let is_stock = REDIS.images.contains(&image) || REDIS_STACK.contains(&image);
@@ -72,29 +97,44 @@ impl<'a> Server<'a> {
     }
 
     /// The entrypoint and the command, also those of a shell's script, split at spaces and without quotes.
-    fn words(&self) -> Vec<String> {
+    pub(crate) fn words(&self) -> Vec<String> {
         let scalars = ["entrypoint", "command"].map(|key| self.service().get(key).scalars());
         let scalars = scalars.concat();
         let own = match &scalars[..] {
-            [_, _, script, _, _, _, _, own @ ..] if *script == syntax::escape(KEEP_DUMP) => own,
+            [_, _, script, _, _, _, _, own @ ..] if presets::is_dump_script(script) => own,
             all => all,
         };
-        let words = own.iter().flat_map(|it| it.split_whitespace());
-        words
-            .map(unquoted)
-            .skip_while(|it| LAUNCHERS.contains(&base_name(it)))
-            .collect()
+        let words = own.iter().flat_map(|it| split(it));
+        words.skip_while(|it| is_launcher(it)).collect()
     }
 
-    fn is_server(&self, word: &str) -> bool {
+    pub(crate) fn is_server(&self, word: &str) -> bool {
         self.preset
             .servers
             .iter()
             .any(|it| Path::new(word).ends_with(it))
     }
 
+    /// Whether the server is the program, or a shell's script executes it.
+    pub(crate) fn is_started(&self) -> bool {
+        let words = self.words();
+        let is_program = |index: usize| {
+            index == 0
+                || ["-c", "exec", "&&"].contains(&words[index - 1].as_str())
+                || is_launcher(&words[index - 1])
+        };
+        let mut servers = words.iter().enumerate().filter(|it| self.is_server(it.1));
+        servers.any(|it| is_program(it.0)) && !self.has_word(&["--sentinel"])
+    }
+
+    /// Whether the image's name or the command contains this text.
+    pub(crate) fn mentions(&self, text: &str) -> bool {
+        let image = self.service().get("image").text().unwrap_or_default();
+        image.contains(text) || self.words().iter().any(|it| it.contains(text))
+    }
+
     /// The server's arguments, if the service starts it without a script of its own.
-    fn arguments(&self) -> Option<Vec<String>> {
+    pub(crate) fn arguments(&self) -> Option<Vec<String>> {
         let words = self.words();
         match words.first() {
             Some(first) if self.is_server(first) => Some(words[1..].to_vec()),
@@ -120,9 +160,17 @@ impl<'a> Server<'a> {
         !self.service().get("ports").items().is_empty() || self.words().windows(2).any(starts)
     }
 
-    /// Whether the command runs one of Redis's other programs, which keep no data.
+    /// Whether the command runs one of Redis's or MongoDB's other programs, which keep no data.
     pub(crate) fn is_tool(&self) -> bool {
-        self.has_word(&["-cli", "-benchmark", "-sentinel"])
+        self.has_word(&[
+            "-cli",
+            "-benchmark",
+            "-sentinel",
+            "mongosh",
+            "mongodump",
+            "mongorestore",
+            "mongoimport",
+        ])
     }
 
     fn has_word(&self, endings: &[&str]) -> bool {
@@ -155,7 +203,7 @@ impl<'a> Server<'a> {
     }
 
     /// The target and the text of each config that the compose file gives the service.
-    fn configs(&self) -> impl Iterator<Item = (String, &'a str)> {
+    pub(crate) fn configs(&self) -> impl Iterator<Item = (String, &'a str)> {
         let file = self.file;
         let all = syntax::configs(self.service()).into_iter();
         all.filter_map(move |(section, name, target)| {
@@ -163,55 +211,116 @@ impl<'a> Server<'a> {
         })
     }
 
+    /// The variables through which this image sets options of the server.
+    pub fn settings(&self) -> impl Iterator<Item = (&'static str, Variable)> {
+        let all = self.preset.variables.iter().copied();
+        all.filter(|it| !matches!(it.1, Variable::Options(mark) if !self.mentions(mark)))
+    }
+
+    /// The text of a variable in the service's `environment`. A name alone stands for the variable of that name.
+    pub(crate) fn variable(&self, name: &str) -> Option<String> {
+        let (_, text) = syntax::environment(self.service())
+            .into_iter()
+            .rfind(|it| it.0 == name)?;
+        Some(text.map_or(format!("${{{name}}}"), str::to_owned))
+    }
+
+    /// The text of the variable that has this meaning.
+    pub(crate) fn setting(&self, meaning: Variable) -> Option<String> {
+        let (name, _) = self.settings().find(|it| it.1 == meaning)?;
+        self.variable(name).filter(|it| !it.is_empty())
+    }
+
+    /// The options that variables give the server, as words of a command.
+    pub(crate) fn words_of_variables(&self) -> Vec<String> {
+        let mut words = Vec::new();
+        for (name, meaning) in self.settings() {
+            match (meaning, self.variable(name)) {
+                (Variable::Option(option), Some(text)) => {
+                    words.push(format!("--{option}={}", unquoted(&text)))
+                }
+                (Variable::Options(_), Some(text)) => words.extend(split(&text)),
+                (Variable::Folder | Variable::LogFolder, _) | (_, None) => {}
+            }
+        }
+        words
+    }
+
+    /// Names a place through which a value that the file does not show could set any option.
+    pub(crate) fn hidden_setting(&self) -> Option<&'static str> {
+        let private = files::private_names(self.file, self.name);
+        let is_hidden = |(name, meaning): &(&str, Variable)| {
+            let text = self.variable(name).unwrap_or_default();
+            private.contains(name)
+                || match meaning {
+                    Variable::Options(_) => has_unknown_option(&split(&text)),
+                    Variable::Option(_) | Variable::LogFolder => {
+                        !syntax::variables(&text).is_empty()
+                    }
+                    // `data_folders` has no result then.
+                    Variable::Folder => false,
+                }
+        };
+        let in_command = self.arguments().is_some_and(|it| has_unknown_option(&it));
+        self.settings()
+            .find(is_hidden)
+            .map(|it| it.0)
+            .or(in_command.then_some("its command"))
+    }
+
     /// Names and values, in the order in which they override each other. Redis reads only a file that its command
-    /// names. The other images also read folders of files, and options in variables such as `POSTGRES_INITDB_ARGS`.
-    fn options(&self) -> Vec<(String, String)> {
+    /// names, and Valkey's image puts its variable after the command. The other images also read folders of files.
+    pub(crate) fn options(&self, variables: Variables) -> Vec<(String, String)> {
         let (words, is_redis) = (self.words(), *self.preset == REDIS);
         let files = self
             .configs()
             .filter(|it| !is_redis || words.contains(&it.0));
         let mut options = Vec::from_iter(files.flat_map(|it| it.1.lines()).filter_map(file_option));
-        let variables = syntax::environment(self.service());
-        for (variable, option) in OPTION_VARIABLES {
-            let value = variables.iter().find(|it| it.0 == variable);
-            options.extend(value.map(|it| (option.to_owned(), unquoted(it.1.unwrap_or_default()))));
-        }
-        let has_options = |name: &str| name.ends_with("_ARGS") || name.ends_with("_EXTRA_FLAGS");
-        for &(_, value) in variables.iter().filter(|it| !is_redis && has_options(it.0)) {
-            let words = value.unwrap_or_default().split_whitespace().map(unquoted);
-            options.extend(command_options(&Vec::from_iter(words)));
-        }
-        options.extend(command_options(&words));
+        let further = match variables {
+            Variables::Read => self.words_of_variables(),
+            Variables::Ignored => Vec::new(),
+        };
+        let lists = if is_redis {
+            [&words, &further]
+        } else {
+            [&further, &words]
+        };
+        options.extend(lists.into_iter().flat_map(|it| command_options(it)));
         options
     }
 
     /// The last value of an option, whose name has dashes in place of underscores.
-    pub fn option(&self, name: &str) -> Option<String> {
-        let is_named = |it: &(String, String)| {
-            // PostgreSQL reads `-cname=value` as `-c name=value`.
-            let typed = it.0.strip_prefix("-c").unwrap_or(&it.0);
-            let typed = typed.trim_start_matches('-').replace('_', "-");
-            typed.eq_ignore_ascii_case(name)
-        };
-        self.options().into_iter().rfind(is_named).map(|it| it.1)
+    pub fn option(&self, name: &str, variables: Variables) -> Option<String> {
+        let mut options = self.options(variables).into_iter();
+        options.rfind(|it| is_option(&it.0, name)).map(|it| it.1)
     }
 
-    pub fn follows(&self, rule: &Syncing) -> bool {
-        let value = self.option(rule.option).map(|it| it.to_ascii_lowercase());
+    pub fn follows(&self, rule: &Syncing, variables: Variables) -> bool {
+        let value = self
+            .option(rule.option, variables)
+            .map(|it| it.to_ascii_lowercase());
         rule.safe
             .contains(&value.as_deref().unwrap_or(rule.default))
     }
 
-    /// Whether the server syncs before it answers. PostgreSQL's `-F` turns fsync off.
+    /// Whether the server syncs before it answers, whether its image reads the variables or not. PostgreSQL's `-F` turns
+    /// fsync off.
     pub fn syncs(&self) -> bool {
-        let is_off = self.preset.name == "postgres" && self.words().iter().any(|it| it == "-F");
-        !is_off && self.preset.syncing.iter().all(|it| self.follows(it))
+        let has_switch = self.options(Variables::Read).iter().any(|it| it.0 == "-F");
+        let is_off = *self.preset == MONGODB || *self.preset == POSTGRES && has_switch;
+        let follows =
+            |rule| self.follows(rule, Variables::Read) && self.follows(rule, Variables::Ignored);
+        !is_off && self.preset.syncing.iter().all(follows)
     }
 
     /// Whether a file may change how the server syncs.
     pub(crate) fn has_config_file(&self) -> bool {
         let targets = Mount::all(self.service()).into_iter().map(|it| it.target);
-        let mut texts = self.words().into_iter().chain(targets);
+        let mut texts = self
+            .words()
+            .into_iter()
+            .chain(self.words_of_variables())
+            .chain(targets);
         !self.service().get("configs").items().is_empty()
             || self
                 .arguments()
@@ -222,11 +331,9 @@ impl<'a> Server<'a> {
     /// Where the data may be. It is `None` if a variable decides.
     pub fn data_folders(&self) -> Option<Vec<String>> {
         let (service, preset) = (self.service(), self.preset);
-        let variable = syntax::environment(service)
-            .into_iter()
-            .find(|it| Some(it.0) == preset.folder_variable);
+        let variable = self.setting(Variable::Folder);
         let option = self
-            .options()
+            .options(Variables::Read)
             .into_iter()
             .rfind(|it| preset.folder_options.contains(&it.0.as_str()));
         let working_dir = service
@@ -235,7 +342,7 @@ impl<'a> Server<'a> {
             .filter(|_| *preset == REDIS);
         let folder = match (option, variable) {
             (Some((_, folder)), _) => folder,
-            (None, Some((_, folder))) => folder?.to_owned(),
+            (None, Some(folder)) => folder,
             (None, None) if working_dir.is_some() => String::new(),
             (None, None) => {
                 return Some(preset.folders.iter().map(|it| (*it).to_owned()).collect());
@@ -247,13 +354,50 @@ impl<'a> Server<'a> {
 }
 
 /// The last part of the image's name, without its tag and its digest.
-fn image_name(service: &Yaml) -> Option<&str> {
+pub(crate) fn image_name(service: &Yaml) -> Option<&str> {
     let image = service.get("image").text()?;
     base_name(image.split('@').next()?).split(':').next()
 }
 
 fn base_name(path: &str) -> &str {
     path.rsplit('/').next().unwrap_or_default()
+}
+
+pub(crate) fn is_launcher(word: &str) -> bool {
+    LAUNCHERS.contains(&base_name(word))
+}
+
+/// Whether a word names this option. PostgreSQL reads `-cname=value` as `-c name=value`.
+pub(crate) fn is_option(word: &str, name: &str) -> bool {
+    let typed = word.strip_prefix("-c").unwrap_or(word);
+    typed
+        .trim_start_matches('-')
+        .replace('_', "-")
+        .eq_ignore_ascii_case(name)
+}
+
+/// Whether a variable stands where an option would, and not as the value of one.
+fn has_unknown_option(words: &[String]) -> bool {
+    let takes_value = |word: &String| word.starts_with('-') && word != "-c" && !word.contains('=');
+    words.iter().enumerate().any(|(index, word)| {
+        let name = word.split('=').next().unwrap_or_default();
+        let is_value = words[..index].last().is_some_and(takes_value)
+            // The rules of a Redis user follow its name.
+            || words[..index].iter().rfind(|it| it.starts_with('-')).is_some_and(|it| it == "--user");
+        !syntax::variables(name).is_empty() && (name.starts_with('-') || !is_value)
+    })
+}
+
+/// Splits at the spaces outside `${…}`, and removes quotes.
+fn split(text: &str) -> Vec<String> {
+    let (mut depth, mut last) = (0_usize, ' ');
+    let words = text.split(|c: char| {
+        depth =
+            (depth + usize::from(c == '{' && last == '$')).saturating_sub(usize::from(c == '}'));
+        last = c;
+        depth == 0 && c.is_whitespace()
+    });
+    words.filter(|it| !it.is_empty()).map(unquoted).collect()
 }
 
 fn unquoted(word: &str) -> String {

@@ -9,7 +9,7 @@ use anyhow::{Context, Result, bail, ensure};
 use std::collections::{BTreeMap, BTreeSet};
 
 pub const KEY: &str = "x-synod";
-const KEYS: [&str; 18] = [
+const KEYS: [&str; 20] = [
     "adopt",
     "caches",
     "commit-on",
@@ -19,11 +19,13 @@ const KEYS: [&str; 18] = [
     "import",
     "jobs",
     "migrations",
+    "needs",
     "own-tls",
     "owner-access",
     "owner-key",
     "platforms",
     "presets",
+    "public",
     "tls",
     "unsafe",
     "variables",
@@ -31,6 +33,7 @@ const KEYS: [&str; 18] = [
 ];
 const BACKWARD_COMPATIBLE: &str = "backward-compatible";
 const FIXED: &str = "fixed";
+const GATEWAY_DOMAIN: &str = "gateway-domain";
 /// Each platform's name here, and in dstack's `requirements`.
 const PLATFORMS: [(&str, &str); 3] = [
     ("tdx", "dstack-tdx"),
@@ -114,6 +117,8 @@ pub struct Settings {
     pub jobs: BTreeSet<String>,
     /// Whether the previous version can run on whatever this one leaves in the volumes.
     pub is_backward_compatible: bool,
+    /// Whether a private value refers to the domain of the gateway, so that the CVM must pass it to guard.
+    pub needs_gateway_domain: bool,
     /// The published ports of databases that end TLS themselves.
     pub own_tls: BTreeSet<u16>,
     pub owner_access: OwnerAccess,
@@ -123,11 +128,14 @@ pub struct Settings {
     pub platforms: BTreeSet<&'static str>,
     /// By service. `None` turns a preset off.
     pub presets: BTreeMap<String, Option<&'static Preset>>,
+    /// The variables of each service whose values stay in the measured file.
+    pub public: BTreeMap<String, BTreeSet<String>>,
     /// The unsafe choices that the owner has accepted.
     pub risks: BTreeSet<Risk>,
     /// The published ports on which guard ends TLS.
     pub tls: BTreeSet<u16>,
-    /// Whether the variables come only from the measured `.env`, and none from dstack.
+    /// Whether guard ignores the application's variables that dstack passes to it. It matters only in a file of release
+    /// 0.6.0, because later ones pass none.
     pub has_fixed_variables: bool,
     pub volumes: BTreeMap<String, Storage>,
 }
@@ -176,6 +184,7 @@ impl Settings {
             "import" => self.import = list(value, "[uploads]", |it| Ok(it.to_owned()))?,
             "jobs" => self.jobs = list(value, "[migrate]", |it| Ok(it.to_owned()))?,
             "migrations" => self.is_backward_compatible = only(value, BACKWARD_COMPATIBLE)?,
+            "needs" => self.needs_gateway_domain = only(value, GATEWAY_DOMAIN)?,
             "variables" => self.has_fixed_variables = only(value, FIXED)?,
             "owner-access" => self.owner_access = access(text(value)?)?,
             "owner-key" => self.owner_key = Some(address(text(value)?)?),
@@ -187,6 +196,13 @@ impl Settings {
                         .and_then(preset)
                         .with_context(|| service.clone())?;
                     self.presets.insert(service.clone(), preset);
+                }
+            }
+            "public" => {
+                for (service, names) in map(value, "SERVICE: [VARIABLE]")? {
+                    let names = list(names, "[LOG_LEVEL]", |it| Ok(it.to_owned()));
+                    self.public
+                        .insert(service.clone(), names.with_context(|| service.clone())?);
                 }
             }
             "tls" => self.tls = list(value, "[5432]", port)?,
@@ -219,8 +235,8 @@ impl Settings {
                     .then(|| BACKWARD_COMPATIBLE.to_owned()),
             ),
             (
-                "variables",
-                &self.has_fixed_variables.then(|| FIXED.to_owned()),
+                "needs",
+                &self.needs_gateway_domain.then(|| GATEWAY_DOMAIN.to_owned()),
             ),
             ("owner-access", &access.map(|it| it.name().to_owned())),
             ("owner-key", &self.owner_key.map(owner_access::address)),
@@ -236,6 +252,10 @@ impl Settings {
         for (service, preset) in &self.presets {
             all.entry("presets")
                 .set(service, preset.map_or("none", |it| it.name));
+        }
+        for (service, names) in &self.public {
+            all.entry("public")
+                .set(service, Yaml::list(names.iter().cloned()));
         }
         let lists = [
             ("tls", Yaml::list(self.tls.iter().map(u16::to_string))),

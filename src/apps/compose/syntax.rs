@@ -109,13 +109,42 @@ pub fn environment(service: &Yaml) -> Vec<(&str, Option<&str>)> {
 }
 
 /// Adds a variable to a service's `environment`, unless that has one of this name.
-pub fn add_variable(service: &mut Yaml, name: &str, value: String) {
+pub fn add_variable(service: &mut Yaml, name: &str, value: Yaml) {
     if environment(service).iter().all(|it| it.0 != name) {
         match service.entry("environment") {
-            Yaml::List(items) => items.push(format!("{name}={value}").into()),
+            Yaml::List(items) => {
+                items.push(format!("{name}={}", value.text().unwrap_or_default()).into())
+            }
             map => map.set(name, value),
         }
     }
+}
+
+/// Removes a variable from a service's `environment`, and the key itself if nothing is left.
+pub fn remove_variable(service: &mut Yaml, name: &str) {
+    match service.entry("environment") {
+        Yaml::List(items) => {
+            items.retain(|it| it.text().and_then(|it| it.split('=').next()) != Some(name))
+        }
+        map => map.remove(name),
+    }
+    if environment(service).is_empty() {
+        service.remove("environment");
+    }
+}
+
+/// Whether the text is one variable and nothing else. It has no default, which would be public.
+pub fn is_reference(text: &str) -> bool {
+    let [name] = variables(text)[..] else {
+        return false;
+    };
+    let rule = text
+        .strip_prefix("${")
+        .and_then(|it| it.strip_prefix(name)?.strip_suffix('}'));
+    let is_error =
+        |it: &str| it.trim_start_matches(':').starts_with('?') && !it.contains(['$', '}']);
+    text.strip_prefix('$') == Some(name)
+        || rule.is_some_and(|it| ["", "-", ":-"].contains(&it) || is_error(it))
 }
 
 /// The section, the name and the clean target of each config and secret that a service gets.

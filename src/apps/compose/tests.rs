@@ -36,7 +36,7 @@ fn a_database_commits_on_fsync_only_if_it_syncs_before_it_answers() {
         ("image: postgres, command: -c config_file=/etc/own", postgres, Write, Some(true), (0, 0)),
         ("image: postgres, command: psql -U postgres", postgres, Write, None, (0, 1)),
         ("image: postgres, command: [sh, -c, 'exec docker-entrypoint.sh postgres']", "/other", Write, None, (1, 0)),
-        ("image: postgres, command: /start.sh, ports: ['5000:5000']", postgres, Write, None, (1, 0)),
+        ("image: postgres, command: /start.sh, ports: ['5000:5000']", postgres, Write, None, (2, 0)),
         ("image: postgres, depends_on: [other]", postgres, Fsync, Some(false), (0, 1)),
         ("image: mariadb", mysql, Write, Some(true), (0, 0)),
         ("image: mysql, command: --innodb_flush_log_at_trx_commit=2", mysql, Write, Some(true), (1, 0)),
@@ -64,7 +64,7 @@ fn a_database_commits_on_fsync_only_if_it_syncs_before_it_answers() {
             "{keys}: {:?}",
             it.findings
         );
-        let cache = parse(&keys, "x-synod: {caches: [app]}").unwrap();
+        let cache = parse(&keys, "x-synod: {caches: [app], unsafe: [open-database]}").unwrap();
         assert_eq!(cache.findings.faults, [""; 0], "{keys}");
     }
 }
@@ -118,7 +118,7 @@ fn another_writer_or_a_setting_overrides_a_preset() {
 
 #[test]
 fn ports_are_read_in_every_form() {
-    let items = "['80:8080', '[::]:80:8080/tcp', '0.0.0.0:20000-20001:1-2', {published: 443, target: 8443}, 5432, '127.0.0.1:1:1']";
+    let items = "['80:8080', '[::]:80:8080/tcp', '0.0.0.0:20000-20001:1-2', {published: 443, target: 8443}, 5432, '127.0.0.1:1:1', '127.0.0.1:2:2/udp']";
     let it = parse(&format!("ports: {items}"), "").unwrap();
     let found = Vec::from_iter(it.ports.iter().map(|it| (it.public, it.private, it.target)));
     assert_eq!(
@@ -130,7 +130,7 @@ fn ports_are_read_in_every_form() {
             (443, 20005, 8443)
         ]
     );
-    assert_eq!(it.findings.warnings.len(), 2);
+    assert_eq!(it.findings.warnings.len(), 3);
     for (items, word) in [
         ("'53:53/udp'", "TCP"),
         ("'$PORT:80'", "literal"),
@@ -227,7 +227,7 @@ volumes:
 }
 
 #[test]
-fn dstack_passes_only_the_variables_that_guard_cannot_supply() {
+fn the_file_needs_only_the_variables_that_guard_cannot_supply() {
     let keys = "environment: [A, B=$C, D=$$E, F=$DSTACK_APP_ID, G=$DSTACK_APP_DOMAIN]";
     let names = |rest| Vec::from_iter(parse(keys, rest).unwrap().variables).join(" ");
     assert_eq!(

@@ -1,5 +1,6 @@
 //! The variables of a whole application, and those that guard supplies.
 
+use crate::settings::Settings;
 use crate::syntax;
 use crate::yaml::Yaml;
 use std::collections::BTreeSet;
@@ -8,6 +9,8 @@ pub const APP_ID: &str = "DSTACK_APP_ID";
 /// The app id, a dot, and the gateway's domain.
 pub const APP_DOMAIN: &str = "DSTACK_APP_DOMAIN";
 pub const GATEWAY_DOMAIN: &str = "DSTACK_GATEWAY_DOMAIN";
+/// Guard supplies these.
+pub const SUPPLIED: [&str; 3] = [APP_ID, APP_DOMAIN, GATEWAY_DOMAIN];
 /// The user name, the password and the address of a private registry, as on Phala Cloud. Only guard gets them.
 pub const REGISTRY_LOGIN: [&str; 3] = [
     "DSTACK_DOCKER_USERNAME",
@@ -35,11 +38,12 @@ pub fn used(file: &Yaml) -> BTreeSet<String> {
     names.into_iter().map(str::to_owned).collect()
 }
 
-/// The variables that must come from dstack. They include the gateway's domain if the file needs it, but does not fix it.
-pub(crate) fn from_dstack(file: &Yaml, has_gateway_domain: bool) -> BTreeSet<String> {
+/// The variables that guard cannot supply. They include the gateway's domain if the file needs it, but does not fix it.
+pub(crate) fn needed(file: &Yaml, settings: &Settings) -> BTreeSet<String> {
     let mut names = used(file);
     names.remove(APP_ID);
-    if (names.remove(APP_DOMAIN) | names.remove(GATEWAY_DOMAIN)) && !has_gateway_domain {
+    let uses_domain = names.remove(APP_DOMAIN) | names.remove(GATEWAY_DOMAIN);
+    if (uses_domain || settings.needs_gateway_domain) && settings.gateway_domain.is_none() {
         names.insert(GATEWAY_DOMAIN.to_owned());
     }
     names

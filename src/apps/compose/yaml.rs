@@ -240,7 +240,7 @@ pub fn needs_escape(c: char) -> bool {
 }
 
 /// Whether a scalar without quotes could be anything but a string.
-fn may_be_typed(text: &str) -> bool {
+pub(crate) fn may_be_typed(text: &str) -> bool {
     let is_allowed = |c: char| c.is_ascii_alphanumeric() || "_.+-".contains(c);
     text.chars().all(is_allowed) && text.contains(|c: char| c.is_ascii_alphanumeric())
 }

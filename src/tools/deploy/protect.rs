@@ -11,13 +11,16 @@ mod flags;
 mod image;
 pub(crate) mod ingress;
 mod interpolation;
+mod keys;
 mod local;
 mod losses;
 mod network;
 mod notes;
 mod overrides;
+mod places;
 mod platform;
 mod redis;
+mod revealed;
 mod services;
 mod source;
 #[cfg(test)]
@@ -32,7 +35,7 @@ use anyhow::{Context, Result, bail, ensure};
 use image::Inspect;
 use notes::Notes;
 use services::Plan;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use synod_attest::variables::HASHES_OPTION;
 use synod_audit::compose::application::client::{Client, Flags, Kind};
 use synod_audit::compose::application::{self, Severity, Yaml, outer, syntax};
@@ -44,13 +47,11 @@ use synod_compose::presets::REDIS;
 use synod_compose::settings::{KEY, Settings};
 
 const FILE_LEN_MAX: u64 = 1 << 20;
-/// The secret that authenticates the variables. It is beside the output.
-const SECRET_FILE: &str = "variables.secret";
 /// The outputs in `examples/` have this hash, for which nobody has a secret.
 const EXAMPLE_HASH: &str =
     "--variables-hashes=0000000000000000000000000000000000000000000000000000000000000000";
 /// The keys of `x-synod` that also apply to a single service.
-const SINGLE_KEYS: [&str; 4] = ["caches", "own-tls", "presets", "unsafe"];
+const SINGLE_KEYS: [&str; 5] = ["caches", "own-tls", "presets", "public", "unsafe"];
 const HEADER: &str = "# Written by `synod compose protect`. Change its input, and run it again.\n";
 
 /// The options as the user typed them.
@@ -89,6 +90,7 @@ pub fn run(options: &Options) -> Result<()> {
     ensure!(json != yaml, "--out names the JSON file. End it with .json");
     let text = read_text("FILE", &options.file)?;
     let previous = previous_output(&input, &json, &yaml)?;
+    keys::carry_over(options)?;
     let mut made = protect(options, &text, &previous, &image::docker)?;
     if let Some(whole) = &made.whole {
         made.warnings.extend(platform::check_with_engine(
@@ -192,13 +194,13 @@ fn protect(
     )?;
     let synod_image = image::pin(&synod_image, inspect).context("--synod-image")?;
     let mut notes = Notes::default();
-    let (file, whole) = if is_whole {
+    let (file, free_text, whole) = if is_whole {
         let plan = whole::Plan {
             deployment: &folder,
             folder: &beside,
             synod_image: &synod_image,
             words: &options.words,
-            secret: &secret_file(options)?,
+            secret: &keys::secret_file(options)?,
             variables: None,
             previous,
             inspect,
@@ -207,19 +209,18 @@ fn protect(
         };
         let whole = whole::protect(file, &plan, &mut notes);
         let whole = notes.require(&place, whole)?;
-        (whole.outer.clone(), Some(whole))
+        (whole.outer.clone(), whole.free_text.clone(), Some(whole))
     } else {
         let plan = Plan {
             synod_image,
             flags: Flags::new(),
-            settings: &Settings::read(&file).context(place.clone())?,
+            settings: Settings::read(&file).context(place.clone())?,
             service: &service,
             inspect,
         };
-        (
-            protect_service(options, file, plan, &folder, previous, &mut notes)?,
-            None,
-        )
+        let (file, free_text) =
+            protect_service(options, file, plan, &folder, previous, &mut notes)?;
+        (file, free_text, None)
     };
     let name = match (is_whole, options.sidecar) {
         (true, _) => outer::SERVICE,
@@ -236,6 +237,7 @@ fn protect(
     }
     let name = options.name.as_deref().unwrap_or(&service);
     let json = compose::application_compose(name, kms_id.as_deref(), options.logs, &yaml)?;
+    summary.extend(free_text);
     summary.push(compose::variables_of(&json).line());
     Ok(Protected {
         json,
@@ -246,11 +248,8 @@ fn protect(
     })
 }
 
-fn secret_file(options: &Options) -> Result<PathBuf> {
-    Ok(typed_path(options.out.as_ref().unwrap_or(&options.file))?.with_file_name(SECRET_FILE))
-}
-
-/// Adds guard or the sidecar to one service. It chooses the flags of `plan`.
+/// Adds guard or the sidecar to one service. It chooses the flags of `plan`. Returns the file, and the lines that show
+/// its free text.
 fn protect_service(
     options: &Options,
     mut file: Yaml,
@@ -258,7 +257,7 @@ fn protect_service(
     folder: &Published,
     previous: &Yaml,
     notes: &mut Notes,
-) -> Result<Yaml> {
+) -> Result<(Yaml, Vec<String>)> {
     let (service, dir) = (
         plan.service,
         options.dir.as_deref().map(data_folder).transpose()?,
@@ -276,15 +275,18 @@ fn protect_service(
     )?;
     authenticate(options, &file, &mut plan.flags)?;
     volumes::refuse_local_files(&file, &typed_path(&options.file)?.with_file_name(""))?;
-    let settings = plan.settings;
-    let kept = single_settings(&file, settings, &mut notes.warnings)?;
+    let typed = file.get(KEY).clone();
     services::prepare(&mut file, plan.inspect, notes);
+    image::spell_out_databases(&mut file, &mut plan.settings, plan.inspect);
+    environment::refuse_values(&file, &plan.settings, notes);
     services::split_commands(&mut file, notes);
+    let kept = single_settings(&typed, &plan.settings, &mut notes.warnings)?;
+    let free_text = places::show_free_text(&file);
     notes.require_none(&options.file)?;
     let warnings = &mut notes.warnings;
     if let Some(data) = dir
         .as_ref()
-        .and_then(|dir| redis_folder(&file, service, dir, settings))
+        .and_then(|dir| redis_folder(&file, service, dir, &plan.settings))
     {
         redis::turn_on_log(
             &mut file,
@@ -310,7 +312,7 @@ fn protect_service(
     {
         warnings.extend(flags::changes(&earlier.flags, &client.flags));
     }
-    Ok(file)
+    Ok((file, free_text))
 }
 
 /// Adds the hash of the variables' secret, unless `flags` has one. A CVM has one secret, so the hash of a service that is
@@ -323,23 +325,19 @@ fn authenticate(options: &Options, file: &Yaml, flags: &mut Flags) -> Result<()>
     let mut clients = services.filter_map(|(_, it)| Client::read(Kind::of(it)?, it).ok());
     let hash = match clients.find_map(|it| it.value(HASHES_OPTION).map(str::to_owned)) {
         Some(hash) => hash,
-        None => crate::hash_of_secret(&secret_file(options)?)?,
+        None => crate::hash_of_secret(&keys::secret_file(options)?)?,
     };
     flags::set_default(flags, HASHES_OPTION, hash);
     Ok(())
 }
 
 /// The part of `x-synod` that the measured file of a single service keeps.
-fn single_settings(file: &Yaml, settings: &Settings, warnings: &mut Vec<String>) -> Result<Yaml> {
+fn single_settings(typed: &Yaml, settings: &Settings, warnings: &mut Vec<String>) -> Result<Yaml> {
     ensure!(
         settings.tls.is_empty(),
         "{KEY}: tls: guard ends TLS only for a whole application. Leave out --service, --dir and --sidecar"
     );
-    let keys = file
-        .get(KEY)
-        .entries()
-        .iter()
-        .map(|it| synod_input::key(&it.0));
+    let keys = typed.entries().iter().map(|it| synod_input::key(&it.0));
     for key in keys.filter(|it| !SINGLE_KEYS.contains(&it.as_str())) {
         warnings.push(format!(
             "{KEY}: {key} is ignored, because it is only for a whole application"

@@ -81,7 +81,7 @@ async fn start(up: &Up, site: &Path, services: &Yaml) -> Result<super::Ended> {
         .current_dir(site)
         .env(
             "SYNOD_VARIABLES_SECRET",
-            std::fs::read_to_string(site.join("variables.secret"))?,
+            std::fs::read_to_string(site.join("app-compose.files/variables.secret"))?,
         )
         .env("SYNOD_GUARD_NODES", nodes.trim_end_matches('}'));
     ended(

@@ -235,11 +235,9 @@ pub(super) struct Compose {
 impl Compose {
     pub(super) fn new(application: &Application, files: &Files, app_id: &str) -> Self {
         let own = application.variables.iter();
-        let mut all = Vec::from_iter(own.filter_map(|name| {
-            let sent =
-                synod_command::variable(name).filter(|_| !application.settings.has_fixed_variables);
-            Some((name.clone(), files.variable(name, sent)?.into()))
-        }));
+        let mut all = Vec::from_iter(
+            own.filter_map(|name| Some((name.clone(), files.variable(name)?.into()))),
+        );
         let measured = application.settings.gateway_domain.clone();
         let domain = measured.or_else(|| synod_command::variable(GATEWAY_DOMAIN));
         let supplied = variables::supplied(app_id, domain.as_deref());

@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use std::fs::File;
 use std::time::Duration;
 use synod_compose::syntax::{Mount, clean_path};
-use synod_compose::{Application, Yaml, engine_file};
+use synod_compose::{Application, Yaml, engine_file, images};
 
 const PAUSE_MIN: Duration = Duration::from_secs(2);
 const PAUSE_MAX: Duration = Duration::from_secs(60);
@@ -70,22 +70,8 @@ async fn attempt(
     last: Option<&str>,
 ) -> Result<Option<String>> {
     if !compose.run(&["config", "--quiet"]).await? {
-        let unset = application
-            .variables
-            .iter()
-            .filter(|it| synod_command::variable(it).is_none());
-        return Ok(Some(
-            match Vec::from_iter(unset.map(String::as_str))
-                .join(", ")
-                .as_str()
-            {
-                "" => "Docker Compose refuses the file. Check it with `docker compose config`"
-                    .to_owned(),
-                names => format!(
-                    "Docker Compose refuses the file. Check whether it needs these unset variables: {names}"
-                ),
-            },
-        ));
+        let why = "Docker Compose refuses the file. Check it with `docker compose config`";
+        return Ok(Some(why.to_owned()));
     }
     let mut unused = engine::ids("/images/json").await?;
     if let Some(obstacle) = pull_missing(application, last).await? {
@@ -99,6 +85,16 @@ async fn attempt(
             return Ok(Some(format!(
                 "the image of {name} keeps data in {path}, which would not be protected. Mount a volume there, and run \
                  `synod compose protect` again"
+            )));
+        }
+        if images::hides_fault(
+            &application.file,
+            &application.settings,
+            name,
+            &about["Config"],
+        ) {
+            return Ok(Some(format!(
+                "the image of {name} starts a database with unsafe settings. Pull it on your machine, and deploy again"
             )));
         }
         unused.retain(|it| about["Id"] != **it);

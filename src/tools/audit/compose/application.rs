@@ -8,6 +8,7 @@ pub mod client;
 mod containers;
 mod databases;
 mod isolation;
+mod keys;
 pub mod layout;
 pub mod outer;
 mod review;
@@ -19,7 +20,6 @@ pub use databases::programs;
 pub(super) use review::{ACCESS, UNAUDITED, UNSAFE};
 pub use review::{Review, Severity};
 pub use synod_compose::{Yaml, syntax};
-pub use variables::reveals_secret;
 
 use client::{Client, Kind};
 use synod_compose::settings::Settings;

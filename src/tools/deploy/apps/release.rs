@@ -20,7 +20,7 @@ use synod_bucket::{Credentials, Location};
 use synod_chain::Roots;
 use synod_chain::pinned::Entry;
 use synod_compose::Application;
-use synod_compose::variables::{GATEWAY_DOMAIN, REGISTRY_LOGIN};
+use synod_compose::variables::GATEWAY_DOMAIN;
 use synod_wire::{Address, Hash};
 
 const NODES: &str = "SYNOD_GUARD_NODES";
@@ -149,7 +149,8 @@ impl Draft {
         keys.retain(|_, value| !value.is_null());
         let json = serde_json::to_string(&keys)?;
         manifest::audit(&json, &kms_id, &fixed, None).context("compose-keys")?;
-        let mut given = own_variables(&made, &path, &mut warnings)?;
+        warnings.extend(unused_warning(&made.unused, &path));
+        let mut given = Variables::from_iter(made.packed);
         given.extend(bucket.iter().flat_map(Bucket::variables));
         given.extend([
             (SECRET_VARIABLE.to_owned(), secret),
@@ -297,23 +298,10 @@ fn guard_options(
     Ok(words)
 }
 
-/// The variables that come from the user's files. The application's own stay empty, because their values are among the
-/// packed files, which no provider changes.
-fn own_variables(
-    made: &deployed::Output,
-    path: &Path,
-    warnings: &mut Vec<String>,
-) -> Result<Variables> {
-    let is_used = |name: &str| made.used.contains(name) || REGISTRY_LOGIN.contains(&name);
-    let unused = Vec::from_iter(made.values.names().filter(|it| !is_used(it)));
-    if !unused.is_empty() {
-        warnings.push(format!(
-            "the compose file does not name these variables of {}: {}",
-            path.display(),
-            unused.join(", ")
-        ));
-    }
-    Ok(made.packed.iter().cloned().collect())
+fn unused_warning(names: &[String], path: &Path) -> Option<String> {
+    let (path, names) = (path.display(), names.join(", "));
+    (!names.is_empty())
+        .then(|| format!("the application does not use these variables of {path}: {names}"))
 }
 
 /// One endpoint on each host that the cluster's policy names.

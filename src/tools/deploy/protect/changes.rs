@@ -56,10 +56,8 @@ pub(super) fn between(previous: &Yaml, file: &Yaml) -> Vec<String> {
 
 /// Names an item of the private files. The measured file has no paths, so a file is named as in the audit.
 fn describe(item: &str) -> String {
-    if item == files::DOTENV {
-        "a value in .env".to_owned()
-    } else if let Some(service) = item.strip_prefix(files::ENVIRONMENT) {
-        format!("a private variable of the service {service}")
+    if let Some(variable) = files::describe_variable(item) {
+        format!("the value of {variable}")
     } else if let Some(volume) = item.strip_prefix(files::VOLUME) {
         format!("a file for the volume {volume}")
     } else {

@@ -3,6 +3,7 @@
 use super::dotenv::Values;
 use super::interpolation::Interpolation;
 use super::notes::Notes;
+use super::places;
 use anyhow::{Result, ensure};
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -10,10 +11,6 @@ use synod_compose::{Yaml, syntax};
 
 /// The keys of a service whose variables are values for its program.
 const KEPT: &str = "command entrypoint environment healthcheck labels post_start pre_stop";
-/// The keys that hold no secret, and so may take a value from `.env`. The others take only defaults.
-const PUBLIC: &str = "container_name cpu_shares cpus depends_on deploy dns domainname env_file expose file group_add \
-    hostname image init mem_limit mem_reservation memswap_limit name network_mode networks platform ports pull_policy \
-    read_only restart scale shm_size stop_grace_period tmpfs ulimits user volumes working_dir";
 
 struct Substitution<'a> {
     values: &'a Values,
@@ -24,9 +21,8 @@ struct Substitution<'a> {
     notes: &'a mut Notes,
 }
 
-/// Returns the variables of `values` that it has used. After a problem, an image or a mount keeps its variable, and any
-/// other value is removed.
-pub(super) fn apply(file: &mut Yaml, values: &Values, notes: &mut Notes) -> BTreeSet<String> {
+/// After a problem, an image or a mount keeps its variable, and any other value is removed.
+pub(super) fn apply(file: &mut Yaml, values: &Values, notes: &mut Notes) {
     let project = file.get("name").text().and_then(syntax::literal);
     let mut all = Substitution {
         values,
@@ -53,13 +49,16 @@ pub(super) fn apply(file: &mut Yaml, values: &Values, notes: &mut Notes) -> BTre
                             // Docker Compose ignores an extension, and a CVM builds nothing.
                             _ if key.starts_with("x-") || key == "develop" => *value = Yaml::Null,
                             "build" => *value = true.into(),
-                            _ => all.replace(&format!("{name}: {key}"), key, value),
+                            _ => all.replace(
+                                &mut vec![section.clone(), name.clone(), key.clone()],
+                                value,
+                            ),
                         }
                     }
                     item.remove_nulls();
                 }
             }
-            "name" | "networks" | "volumes" => all.replace(section, section, items),
+            "name" | "networks" | "volumes" => all.replace(&mut vec![section.clone()], items),
             _ => {}
         }
     }
@@ -74,32 +73,38 @@ pub(super) fn apply(file: &mut Yaml, values: &Values, notes: &mut Notes) -> BTre
             ));
         }
     }
-    all.published
 }
 
 impl Substitution<'_> {
-    fn replace(&mut self, place: &str, key: &str, value: &mut Yaml) {
+    fn replace(&mut self, path: &mut Vec<String>, value: &mut Yaml) {
         match value {
             Yaml::Plain(text) | Yaml::Text(text) if syntax::literal(text).is_none() => {
-                let expanded = self.expand(key, text);
-                match self.notes.check(place, expanded) {
+                let expanded = self.expand(path, text);
+                let place = path[usize::from(path[0] == "services")..].join(": ");
+                match self.notes.check(&place, expanded) {
                     Some(literal) => *text = syntax::escape(&literal),
-                    None if ["image", "volumes"].contains(&key) => {}
+                    None if path
+                        .get(2)
+                        .is_some_and(|it| it == "image" || it == "volumes") => {}
                     None => *value = Yaml::Null,
                 }
             }
             Yaml::Null | Yaml::Plain(_) | Yaml::Text(_) => {}
             Yaml::List(items) => {
-                items.iter_mut().for_each(|it| self.replace(place, key, it));
+                items.iter_mut().for_each(|it| self.replace(path, it));
                 items.retain(|it| !it.is_null());
             }
-            Yaml::Map(entries) => entries
-                .iter_mut()
-                .for_each(|it| self.replace(place, key, &mut it.1)),
+            Yaml::Map(entries) => {
+                for (key, inner) in entries {
+                    path.push(key.clone());
+                    self.replace(path, inner);
+                    path.pop();
+                }
+            }
         }
     }
 
-    fn expand(&mut self, key: &str, text: &str) -> Result<String> {
+    fn expand(&mut self, path: &[String], text: &str) -> Result<String> {
         let used = RefCell::new(BTreeSet::new());
         let lookup = |name: &str| {
             used.borrow_mut().insert(name.to_owned());
@@ -112,7 +117,7 @@ impl Substitution<'_> {
         };
         let mut interpolation = Interpolation::new(&lookup);
         let (literal, unset) = (interpolation.expand(text)?, interpolation.unset);
-        let is_public = PUBLIC.split(' ').any(|it| it == key);
+        let is_public = !places::is_free_text(path);
         for name in used.take() {
             let is_set = self.values.get(&name)?.is_some();
             ensure!(

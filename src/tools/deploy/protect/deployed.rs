@@ -1,6 +1,5 @@
 //! Protects the compose file of an `[app.NAME]`, as `synod compose protect` does for a whole application.
 
-use super::dotenv::Values;
 use super::notes::Notes;
 use super::{
     HEADER, flags, image, local, platform, previous_output, read_text, require_passed, source,
@@ -11,7 +10,7 @@ use crate::provider::{COMPOSE_JSON, COMPOSE_YAML};
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use synod_audit::compose::application::client::{Client, Flags, Kind};
 use synod_audit::compose::application::outer;
@@ -40,10 +39,8 @@ pub(crate) struct Output {
     pub domains: super::ingress::Domains,
     /// The variables that carry the files, the application's own variables and a registry's login.
     pub packed: Vec<(String, String)>,
-    /// All that the file of variables has.
-    pub values: Values,
-    /// The names among `values` that the application uses.
-    pub used: BTreeSet<String>,
+    /// The names in the file of variables that the application does not use.
+    pub unused: Vec<String>,
     pub summary: Vec<String>,
     pub warnings: Vec<String>,
 }
@@ -151,13 +148,12 @@ fn generate(input: &Input<'_>) -> Result<Output> {
     Ok(Output {
         yaml,
         flags,
-        used: &whole.published | &whole.application.variables,
         application: whole.application,
         imports: whole.imports,
         domains: whole.domains,
         packed: whole.packed,
-        values: whole.values,
-        summary,
+        unused: whole.unused,
+        summary: [summary, whole.free_text].concat(),
         warnings,
     })
 }

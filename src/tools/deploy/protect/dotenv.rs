@@ -3,17 +3,45 @@
 
 use super::interpolation::Interpolation;
 use anyhow::{Context, Result, anyhow, bail, ensure};
-use std::cell::Cell;
-use std::collections::BTreeMap;
-use std::path::Path;
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::rc::Rc;
+use std::sync::{Mutex, PoisonError};
 
 const FILE_BYTES_MAX: u64 = 1 << 20;
 /// Linux limits a variable to this size.
 const VALUE_BYTES_MAX: usize = 128 << 10;
+/// Bounds all copies of the values together, because a short file can refer to a long value many times.
+const COPIED_BYTES_MAX: usize = 32 << 20;
 
-/// Each variable's value, or why it has none. That is an error only if the application uses the variable.
-#[derive(Clone, Default)]
-pub(crate) struct Values(BTreeMap<String, Result<String, String>>);
+#[derive(Default)]
+pub(super) struct Values {
+    /// Each variable's value, or why it has none. That is an error only if the application uses the variable.
+    all: BTreeMap<String, Result<Rc<str>, String>>,
+    /// The names that anything has asked for.
+    used: RefCell<BTreeSet<String>>,
+    copied_bytes: Cell<usize>,
+}
+
+/// Reads a file of variables. Secret managers provide one as a named pipe, which may deliver its text only once.
+fn read_text(path: &Path) -> Result<String> {
+    static PIPES: Mutex<BTreeMap<PathBuf, String>> = Mutex::new(BTreeMap::new());
+    let read = || {
+        anyhow::Ok(synod_input::text(&synod_command::owner::read(
+            path,
+            FILE_BYTES_MAX,
+        )?)?)
+    };
+    let (false, Ok(pipe)) = (path.is_file(), path.canonicalize()) else {
+        return read();
+    };
+    let mut pipes = PIPES.lock().unwrap_or_else(PoisonError::into_inner);
+    if !pipes.contains_key(&pipe) {
+        pipes.insert(pipe.clone(), read()?);
+    }
+    Ok(pipes[&pipe].clone())
+}
 
 /// How the values of a file are written.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -25,26 +53,49 @@ pub(super) enum Format {
 }
 
 impl Values {
-    pub(crate) fn get(&self, name: &str) -> Result<Option<String>> {
-        self.0
-            .get(name)
-            .cloned()
-            .transpose()
-            .map_err(|why| anyhow!(why))
+    pub(super) fn get(&self, name: &str) -> Result<Option<String>> {
+        let Some(value) = self.all.get(name) else {
+            return Ok(None);
+        };
+        self.mark_used(name);
+        let value = value.as_ref().map_err(|why| anyhow!("{why}"))?;
+        self.copied_bytes
+            .update(|it| it.saturating_add(value.len()));
+        ensure!(
+            self.copied_bytes.get() <= COPIED_BYTES_MAX,
+            "the variables refer to more than {} MiB of values. Mount large values as files",
+            COPIED_BYTES_MAX >> 20
+        );
+        Ok(Some(value.to_string()))
     }
 
-    pub(crate) fn names(&self) -> impl Iterator<Item = &str> {
-        self.0.keys().map(String::as_str)
+    pub(super) fn set(&mut self, name: &str, value: &str) {
+        self.all.insert(name.to_owned(), Ok(value.into()));
+    }
+
+    pub(super) fn names(&self) -> impl Iterator<Item = &str> {
+        self.all.keys().map(String::as_str)
+    }
+
+    pub(super) fn mark_used(&self, name: &str) {
+        self.used.borrow_mut().insert(name.to_owned());
+    }
+
+    /// The names that nothing has asked for.
+    pub(super) fn unused(&self) -> Vec<String> {
+        let used = self.used.borrow();
+        self.all
+            .keys()
+            .filter(|it| !used.contains(*it))
+            .cloned()
+            .collect()
     }
 
     /// Adds the variables of a file. Its values can refer to those of `outer`, and otherwise to earlier ones.
     pub(super) fn read(&mut self, path: &Path, format: Format, outer: &Self) -> Result<()> {
         let place = path.display().to_string();
-        let mut read = || {
-            let text = synod_input::text(&synod_command::owner::read(path, FILE_BYTES_MAX)?)?;
-            self.parse(&text, &place, format, outer)
-        };
-        read().context(place.clone())
+        let read = read_text(path).and_then(|text| self.parse(&text, &place, format, outer));
+        read.context(place)
     }
 
     fn parse(&mut self, text: &str, place: &str, format: Format, outer: &Self) -> Result<()> {
@@ -62,11 +113,11 @@ impl Values {
                     let value = self
                         .expand(&template, outer)
                         .map_err(|why| format!("{place}: line {line}: {name}: {why}"));
-                    self.0.insert(name.to_owned(), value);
+                    self.all.insert(name.to_owned(), value.map(Rc::from));
                 }
                 Some((name, None)) => self
-                    .0
-                    .extend(outer.0.get(name).map(|it| (name.to_owned(), it.clone()))),
+                    .all
+                    .extend(outer.all.get(name).map(|it| (name.to_owned(), it.clone()))),
                 None => {}
             }
             line += rest[..rest.len() - next.len()].matches('\n').count();
@@ -76,28 +127,40 @@ impl Values {
     }
 
     fn expand(&self, template: &str, outer: &Self) -> Result<String> {
-        let (is_broken, bytes) = (Cell::new(false), Cell::new(template.len()));
+        let failure = RefCell::new(None);
         let lookup = |name: &str| {
-            let value = outer.0.get(name).or(self.0.get(name))?.as_ref();
-            is_broken.set(is_broken.get() || value.is_err());
-            bytes.set(bytes.get() + value.map_or(0, String::len));
-            value
-                .ok()
-                .filter(|_| bytes.get() <= VALUE_BYTES_MAX)
-                .cloned()
+            let holder = if outer.all.contains_key(name) {
+                outer
+            } else {
+                self
+            };
+            holder.get(name).unwrap_or_else(|why| {
+                // The error of a broken value would grow with each reference to it.
+                failure.replace(Some(holder.all[name].is_ok().then_some(why)));
+                None
+            })
         };
         let mut interpolation = Interpolation::new(&lookup);
         let value = interpolation.expand(template)?;
+        let failure = failure.take();
+        let is_broken = failure.is_some();
+        failure.flatten().map_or(Ok(()), Err)?;
+        check_value(&value)?;
         ensure!(
-            bytes.get() <= VALUE_BYTES_MAX && !value.contains('\0'),
-            "a variable has at most 128 KiB, and no NUL. Mount a file instead"
-        );
-        ensure!(
-            interpolation.unset.is_empty() && !is_broken.get(),
+            interpolation.unset.is_empty() && !is_broken,
             "its $ names a variable that has no value here. Set that above, or put the value in single quotes"
         );
         Ok(value)
     }
+}
+
+/// Fails unless Linux can pass the value to a program.
+pub(super) fn check_value(value: &str) -> Result<()> {
+    ensure!(
+        value.len() <= VALUE_BYTES_MAX && !value.contains('\0'),
+        "a variable has at most 128 KiB, and no NUL. Mount a file instead"
+    );
+    Ok(())
 }
 
 /// A name, and the value in Docker Compose's syntax for variables. A name alone takes its value from outside.

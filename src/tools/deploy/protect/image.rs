@@ -3,9 +3,10 @@
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
 use std::process::{Command, Stdio};
+use synod_audit::compose::application::client::Kind;
 use synod_audit::compose::application::{Yaml, layout, syntax};
-use synod_compose::Risk;
 use synod_compose::settings::Settings;
+use synod_compose::{Risk, images};
 
 /// Describes an image as `docker image inspect` does, if the local engine has it.
 pub(super) type Inspect<'a> = &'a dyn Fn(&str) -> Option<Value>;
@@ -104,7 +105,7 @@ impl Start {
             .as_ref()
             .map(|it| &it["Config"])
             .filter(|it| it.is_object());
-        let listed = |key: &str| config.map(|it| escaped(&it[key])).unwrap_or_default();
+        let listed = |key: &str| config.map(|it| images::words(&it[key])).unwrap_or_default();
         ensure!(
             config.is_some() || !entrypoint.is_null(),
             "guard must start the image's own ENTRYPOINT, but Docker does not have the image. Run `docker pull {image}`, \
@@ -140,7 +141,7 @@ impl Start {
                 false => command.clone(),
             },
             user: user.filter(|it| !is_root(it)).map(str::to_owned),
-            check: config.map(|it| escaped(&it["Healthcheck"]["Test"])),
+            check: config.map(|it| images::words(&it["Healthcheck"]["Test"])),
             volumes: config.map(volumes).unwrap_or_default(),
         };
         ensure!(
@@ -181,7 +182,10 @@ pub(super) fn redis_program(
     let image = service.get("image").text().unwrap_or_default();
     if let Some(about) = inspect(image) {
         let config = &about["Config"];
-        return Ok((escaped(&config["Entrypoint"]), escaped(&config["Cmd"])));
+        return Ok((
+            images::words(&config["Entrypoint"]),
+            images::words(&config["Cmd"]),
+        ));
     }
     let server = match repository(image) {
         "redis" => "redis-server",
@@ -201,16 +205,17 @@ pub(super) fn data_folders(image: &str, inspect: Inspect<'_>) -> Option<Vec<Stri
     Some(volumes(&inspect(image)?["Config"]))
 }
 
-/// A variable that the image sets, as text of a Docker Compose file.
-pub(super) fn variable(image: &str, name: &str, inspect: Inspect<'_>) -> Option<String> {
-    let all = escaped(&inspect(image)?["Config"]["Env"]);
-    all.iter()
-        .find_map(|it| Some(it.strip_prefix(name)?.strip_prefix('=')?.to_owned()))
-}
-
-fn escaped(list: &Value) -> Vec<String> {
-    let words = list.as_array().into_iter().flatten();
-    Vec::from_iter(words.filter_map(Value::as_str).map(syntax::escape))
+/// Writes into each service what its image starts, if that is a database and Docker has the image.
+pub(super) fn spell_out_databases(file: &mut Yaml, settings: &mut Settings, inspect: Inspect<'_>) {
+    for (name, service) in file.get("services").entries().to_vec() {
+        let image = service
+            .get("image")
+            .text()
+            .filter(|_| Kind::of(&service).is_none());
+        if let Some(about) = image.and_then(inspect) {
+            images::spell_out(file, settings, &name, &about["Config"]);
+        }
+    }
 }
 
 fn volumes(config: &Value) -> Vec<String> {

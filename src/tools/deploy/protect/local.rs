@@ -218,19 +218,23 @@ pub(super) fn salt(files: &mut Files, key: &Path) -> Result<()> {
 
 /// Writes each item to a private folder as `NAME.json`, which the owner can give to an auditor.
 pub(super) fn store(files: &Files, folder: &Path) -> Result<()> {
-    let failed = || format!("cannot write {}", folder.display());
     if files.0.is_empty() {
         return Ok(());
     }
-    fs::DirBuilder::new()
-        .recursive(true)
-        .mode(0o700)
-        .create(folder)
-        .with_context(failed)?;
-    fs::write(folder.join(".gitignore"), "*\n").with_context(failed)?;
+    create_private_folder(folder)?;
     files.0.iter().try_for_each(|(name, item)| {
         write_private(&folder.join(format!("{name}.json")), &item.line()?)
     })
+}
+
+/// Creates a folder that only its owner can read, and that Git ignores.
+pub(super) fn create_private_folder(folder: &Path) -> Result<()> {
+    let created = fs::DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(folder);
+    let written = created.and_then(|()| fs::write(folder.join(".gitignore"), "*\n"));
+    written.with_context(|| format!("cannot write {}", folder.display()))
 }
 
 pub(super) fn write_private(path: &Path, text: &str) -> Result<()> {

@@ -12,13 +12,7 @@ const AGENT_PORT: u16 = 8090;
 /// The last release of Docker whose dind image has Compose 2.29. Earlier outputs keep it as their engine.
 const OLD_ENGINE: u32 = 26;
 /// The keys of a service, or of its networks, that Compose 2.29 does not know.
-const NEWER_KEYS: [&str; 5] = [
-    "gw_priority",
-    "interface_name",
-    "models",
-    "post_start",
-    "pre_stop",
-];
+const NEWER_KEYS: [&str; 4] = ["gw_priority", "interface_name", "post_start", "pre_stop"];
 
 /// Removes each port that cannot be published, and reports it.
 pub(super) fn check_ports(file: &mut Yaml, notes: &mut Notes) {
@@ -34,10 +28,7 @@ pub(super) fn check_ports(file: &mut Yaml, notes: &mut Notes) {
                 Ok(())
             });
             notes
-                .check(
-                    &format!("{name}: port {}", item.scalars().join(" ")),
-                    checked,
-                )
+                .check(&format!("{name}: port {}", ports::describe(item)), checked)
                 .is_some()
         });
         if items.len() < count {

@@ -2,8 +2,8 @@
 
 use super::image::{self, Inspect};
 use anyhow::{Context, Result};
-use synod_compose::presets::{KEEP_DUMP, REDIS};
-use synod_compose::{Server, Yaml, syntax};
+use synod_compose::presets::{self, KEEP_DUMP, REDIS};
+use synod_compose::{Server, Variables, Yaml, syntax};
 
 /// Edits the service `name`, whose data is in `folder`. `earlier` has the services of the earlier output. A command
 /// that turns syncing off stays as it is, for the audit to refuse.
@@ -23,12 +23,16 @@ pub(super) fn turn_on_log(
         .map(|it| before.get(it).scalars())
         .concat();
     let had_dump = !before.is_null() && !has_log(earlier, name)
-        || words.contains(&&*syntax::escape(KEEP_DUMP));
+        || words.into_iter().any(presets::is_dump_script);
     if !has_log(file, name) || had_log && !had_dump {
         return Ok(());
     }
     let server = Server::new(file, name, &REDIS);
-    let option = |name, default: &str| server.option(name).unwrap_or_else(|| default.to_owned());
+    let option = |name, default: &str| {
+        server
+            .option(name, Variables::Read)
+            .unwrap_or_else(|| default.to_owned())
+    };
     let log = option("appendfilename", "appendonly.aof");
     let manifest = format!(
         "{}/{log}.manifest",
@@ -52,7 +56,7 @@ pub(super) fn turn_on_log(
 }
 
 fn has_log(file: &Yaml, name: &str) -> bool {
-    let value = Server::new(file, name, &REDIS).option("appendonly");
+    let value = Server::new(file, name, &REDIS).option("appendonly", Variables::Ignored);
     value.is_some_and(|it| it.eq_ignore_ascii_case("yes"))
 }
 
@@ -66,9 +70,10 @@ fn add_options(file: &mut Yaml, name: &str, default: Option<&[String]>) -> Resul
     }
     let server = Server::new(file, name, &REDIS);
     let rules = REDIS.syncing.iter();
-    let missing = Vec::from_iter(
-        rules.filter(|it| !server.follows(it) && server.option(it.option).is_none()),
-    );
+    let missing = Vec::from_iter(rules.filter(|it| {
+        !server.follows(it, Variables::Ignored)
+            && server.option(it.option, Variables::Ignored).is_none()
+    }));
     let options = missing
         .iter()
         .flat_map(|it| [format!("--{}", it.option), it.safe[0].to_owned()]);

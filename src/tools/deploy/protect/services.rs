@@ -24,7 +24,7 @@ pub(super) struct Plan<'a> {
     pub service: &'a str,
     pub synod_image: String,
     pub flags: Flags,
-    pub settings: &'a Settings,
+    pub settings: Settings,
     pub inspect: Inspect<'a>,
 }
 
@@ -138,7 +138,7 @@ pub(super) fn add_guard(
     warn_of_neighbours(services, name, warnings);
     let health = complete(&mut plan.flags, services, name, dir)?;
     let start = Start::of(&service, plan.inspect, warnings)?;
-    start.check_volumes(dir, plan.settings)?;
+    start.check_volumes(dir, &plan.settings)?;
     network::check(file, name, health)?;
     inherit_check(&mut service, name, &start, services, warnings);
     let binary = layout::binary(&plan.synod_image);

@@ -1,9 +1,11 @@
 //! What `synod compose protect` writes, and what `synod compose` says about each edit of it.
 
 mod databases;
+mod environment;
 mod files;
 mod hazards;
 mod ingress;
+mod keys;
 mod variables;
 mod whole;
 
@@ -21,10 +23,19 @@ fn examples() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../examples")
 }
 
+thread_local! {
+    /// The folder of the compose file, which gets the key of the salts.
+    static PROJECT: tempfile::TempDir = tempfile::tempdir().unwrap();
+}
+
+fn write_dotenv(text: &str) {
+    PROJECT.with(|it| std::fs::write(it.path().join(".env"), text).unwrap());
+}
+
 fn options(words: &[&str]) -> Options {
     let words = [&[OWNER, HASHES, "--max-cold-starts=0"], words].concat();
     Options {
-        file: "compose.yaml".to_owned(),
+        file: PROJECT.with(|it| it.path().join("compose.yaml").display().to_string()),
         service: None,
         dir: Some("/data".to_owned()),
         sidecar: false,
@@ -167,7 +178,7 @@ fn guard_is_root_and_the_program_and_its_check_keep_their_user() {
 #[test]
 fn values_keep_their_text_and_anchors_are_expanded() {
     let text = r#"version: "3.8"
-x-synod: { unsafe: open-variables }
+x-synod: { unsafe: open-variables, public: { app: [A, B, C, D, E, F, G] } }
 x-base: &base
   image: docker.io/library/store
   restart: "no"
@@ -180,7 +191,7 @@ services:
     ports: [22:22]
   other:
     <<: *base
-    environment: ["I=${J:-${K}}", L]
+    environment: ["I=${J}", K, L]
     command: |
       a
         b

@@ -88,7 +88,6 @@ pub fn run(options: &Options) -> Result<()> {
         file: work.join(format!("{name}-{number}.yaml")),
         secret: fs::read_to_string(&secret)?,
         files: whole.packed,
-        folder,
     };
     for (public, local) in localise(&mut outer, &agent, &copy.project)? {
         output::write(&format!(
@@ -207,8 +206,6 @@ struct Trial {
     /// Also the name of its network.
     project: String,
     file: PathBuf,
-    /// The folder of the user's file, where Docker Compose looks for `.env`.
-    folder: PathBuf,
     secret: String,
     /// The variables that carry the files.
     files: Vec<(String, String)>,
@@ -284,11 +281,7 @@ impl Trial {
             "--project-name",
             &self.project,
         ]);
-        command
-            .arg("--project-directory")
-            .arg(&self.folder)
-            .arg("--file")
-            .arg(&self.file);
+        command.arg("--file").arg(&self.file);
         command.args(words).env(SECRET_VARIABLE, self.secret.trim());
         command.envs(self.files.iter().cloned());
         command

@@ -11,7 +11,7 @@ use anyhow::{Result, anyhow, bail, ensure};
 use std::collections::BTreeMap;
 use std::path::{Component, Path, PathBuf};
 use synod_compose::Yaml;
-use synod_compose::files::{self, Content, Entry, Files, Item};
+use synod_compose::files::{self, Content, Entry, Item};
 use synod_compose::syntax::{self, Mount, Source};
 
 /// A path of the guest below one of these is not the application's data.
@@ -45,11 +45,14 @@ struct Editor<'a, 'b> {
     mounts: Vec<Mount>,
     /// The options of each declared volume that is a tmpfs.
     in_memory: BTreeMap<String, String>,
+    earlier: &'a Yaml,
     notes: &'a mut Notes,
 }
 
+/// `earlier` has the services and volumes of the earlier output.
 pub(super) fn name_all(
     file: &mut Yaml,
+    earlier: &Yaml,
     local: &mut Local<'_>,
     inspect: Inspect<'_>,
     notes: &mut Notes,
@@ -68,6 +71,7 @@ pub(super) fn name_all(
         origins: BTreeMap::new(),
         mounts: services.flat_map(|it| Mount::all(&it.1)).collect(),
         in_memory: BTreeMap::new(),
+        earlier,
         notes,
     };
     let mut docker_names = BTreeMap::new();
@@ -81,22 +85,6 @@ pub(super) fn name_all(
     file.remove("volumes");
     for name in editor.origins.keys() {
         file.entry("volumes").entry(name);
-    }
-}
-
-/// Writes the image's PGDATA into each service that sets none. PostgreSQL 18 has moved its data, and the preset must
-/// find it.
-pub(super) fn add_moved_data_folders(file: &mut Yaml, files: &Files, inspect: Inspect<'_>) {
-    for (name, service) in file.entry("services").entries_mut() {
-        let private = files.0.get(&format!("{}{name}", files::ENVIRONMENT));
-        let image = service.get("image").text().unwrap_or_default();
-        let moved =
-            image::variable(image, "PGDATA", inspect).filter(|it| it != "/var/lib/postgresql/data");
-        if let Some(path) =
-            moved.filter(|_| private.is_none_or(|it| !it.variables.contains_key("PGDATA")))
-        {
-            syntax::add_variable(service, "PGDATA", path);
-        }
     }
 }
 
@@ -209,7 +197,8 @@ impl Editor<'_, '_> {
                     .filter(|it| it.source == mount.source && !it.is_read_only);
                 ensure!(
                     uses.count() == 1 && !mount.is_read_only,
-                    "the tmpfs {volume} is shared. Remove its driver_opts"
+                    "the tmpfs {volume} is shared, which guard does not support. Pass its content over the network instead. \
+                     Without its driver_opts, its files would be stored, and stay in the bucket and in snapshots"
                 );
                 let line = format!("{target}:{}", self.in_memory[volume]);
                 service.entry("tmpfs").add(line.trim_end_matches(':'));
@@ -248,6 +237,15 @@ impl Editor<'_, '_> {
     }
 
     fn warn_of_new(&mut self, name: &str, target: &str, volume: &str) {
+        if self
+            .earlier
+            .get("volumes")
+            .entries()
+            .iter()
+            .any(|it| it.0 == volume)
+        {
+            return;
+        }
         self.notes.warnings.push(format!("{name}: {target} is now the protected volume {volume}, which starts with the image's files"));
     }
 

@@ -1,20 +1,21 @@
 //! Writes the outer and the inner file of a whole application.
 
-use super::dotenv::{Format, Values};
+use super::dotenv::Values;
 use super::flags::{self, set_default, value};
 use super::image::{self, Inspect};
 use super::ingress::{self, Domains};
 use super::local::{self, Local};
 use super::notes::Notes;
-use super::{changes, commits, defaults, environment, platform, redis, services, volumes};
+use super::{
+    changes, commits, defaults, environment, places, platform, redis, revealed, services, volumes,
+};
 use crate::Published;
 use anyhow::{Context, Result, bail, ensure};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use synod_attest::variables::HASHES_OPTION;
 use synod_audit::compose::application::client::{Client, Flags, Kind};
-use synod_audit::compose::application::{DEVELOPMENT_CHAIN, outer, programs};
-use synod_compose::databases::{self, Findings};
+use synod_audit::compose::application::{outer, programs};
 use synod_compose::files::{self, Content, Files};
 use synod_compose::presets::REDIS;
 use synod_compose::settings::{KEY, Settings, Storage};
@@ -25,7 +26,7 @@ use synod_compose::{Application, CommitMode, OwnerAccess, Risk, Yaml, paths, por
 const ENGINE: &str = "docker:29-dind";
 
 /// The key of the salts. It is beside the secret of the variables.
-const SALT_KEY: &str = "files.key";
+pub(super) const SALT_KEY: &str = "files.key";
 
 pub(super) struct Plan<'a> {
     pub deployment: &'a Published,
@@ -36,8 +37,7 @@ pub(super) struct Plan<'a> {
     pub words: &'a [String],
     /// The file with the secret of the variables, unless the user or the earlier output names one. It need not exist.
     pub secret: &'a Path,
-    /// The file with the values of the variables, if this run sends them all. Otherwise `.env` is read if it exists, and
-    /// the owner sends the rest.
+    /// The file with the values of the variables, if that is not `.env`.
     pub variables: Option<&'a Path>,
     pub previous: &'a Yaml,
     pub inspect: Inspect<'a>,
@@ -79,10 +79,10 @@ pub(super) struct Whole {
     pub imports: BTreeMap<String, PathBuf>,
     /// The variables that carry `files`, and those with a registry's login.
     pub packed: Vec<(String, String)>,
-    /// All that `.env` has.
-    pub values: Values,
-    /// The variables of `.env` whose values are in the measured file.
-    pub published: BTreeSet<String>,
+    /// The variables of `.env` that the application does not use.
+    pub unused: Vec<String>,
+    /// The lines of the summary that show the owner's free text in the measured file.
+    pub free_text: Vec<String>,
 }
 
 /// Goes on after a problem as far as it can, so the result is valid only if `notes` has none.
@@ -98,13 +98,12 @@ pub(super) fn protect(mut file: Yaml, plan: &Plan<'_>, notes: &mut Notes) -> Res
         !file.get("services").entries().is_empty(),
         "the file has no services. Pass the application's Docker Compose file"
     );
-    let (mut values, dotenv) = (Values::default(), plan.folder.join(".env"));
+    let dotenv = plan.folder.join(".env");
     let path = plan.variables.unwrap_or(&dotenv);
-    if path.is_file() || path != dotenv {
-        values.read(path, Format::Dotenv, &Values::default())?;
-    }
-    let published = defaults::apply(&mut file, &values, notes);
+    let mut values = environment::load(path, &dotenv)?;
+    defaults::apply(&mut file, &values, notes);
     if plan.clients == Clients::Local {
+        environment::add_shell(&file, &mut values);
         // A trial has no owner who could send files, and shows the services' output.
         settings.import.clear();
         settings.owner_access = settings.owner_access.max(OwnerAccess::Logs);
@@ -112,7 +111,8 @@ pub(super) fn protect(mut file: Yaml, plan: &Plan<'_>, notes: &mut Notes) -> Res
     let mut local = Local::new(plan.folder, plan.secret);
     let imports = local::name_imports(&mut settings.import, plan.folder);
     local.imports.clone_from(&imports);
-    let files = collect(&mut file, local, &values, &settings, plan, notes)?;
+    let files = collect(&mut file, local, &values, &mut settings, plan, notes)?;
+    let free_text = places::show_free_text(&file);
     let has_no_volumes = file.get("volumes").entries().is_empty();
     // A trial has no data to lose.
     if plan.clients == Clients::Local && has_no_volumes && settings.risks.insert(Risk::NoVolumes) {
@@ -120,12 +120,10 @@ pub(super) fn protect(mut file: Yaml, plan: &Plan<'_>, notes: &mut Notes) -> Res
         notes.warnings.push(warning.to_owned());
     }
     settings.files = files.hashes()?;
-    settings.has_fixed_variables |=
-        plan.variables.is_some() && !synod_compose::variables::used(&file).is_empty();
     let mut packed = notes.check("files", files.pack()).unwrap_or_default();
     packed.extend(environment::registry_login(&values, &files, notes));
     let (outer, application) = wrap(file, settings, &files, earlier, plan, notes)?;
-    check_revealed(&application, &files, notes);
+    revealed::check(&application, &files, &values, notes);
     Ok(Whole {
         domains: ingress::check(&application, &files, &values, plan.deployment, notes),
         outer,
@@ -133,8 +131,8 @@ pub(super) fn protect(mut file: Yaml, plan: &Plan<'_>, notes: &mut Notes) -> Res
         files,
         imports,
         packed,
-        values,
-        published,
+        unused: values.unused(),
+        free_text,
     })
 }
 
@@ -143,7 +141,7 @@ fn collect(
     file: &mut Yaml,
     mut local: Local<'_>,
     values: &Values,
-    settings: &Settings,
+    settings: &mut Settings,
     plan: &Plan<'_>,
     notes: &mut Notes,
 ) -> Result<Files> {
@@ -153,7 +151,14 @@ fn collect(
     let overrides = super::overrides::check(file, plan.folder, &mut notes.warnings);
     notes.check("volumes", overrides);
     services::prepare(file, plan.inspect, notes);
-    volumes::name_all(file, &mut local, plan.inspect, notes);
+    image::spell_out_databases(file, settings, plan.inspect);
+    volumes::name_all(
+        file,
+        &programs(plan.previous),
+        &mut local,
+        plan.inspect,
+        notes,
+    );
     let is_mounted = |name: &String| file.get("volumes").entries().iter().any(|it| it.0 == *name);
     if let Some((_, path)) = local.imports.iter().find(|it| !is_mounted(it.0)) {
         let name = path.file_name().unwrap_or_default().display();
@@ -163,32 +168,14 @@ fn collect(
     }
     local.add_configs(file, notes);
     let mut files = local.files;
-    environment::take_env_files(file, plan.folder, values, &mut files, notes);
-    let is_development = plan.deployment.flag("chain-id") == Some(&DEVELOPMENT_CHAIN.to_string());
-    if !is_development && !settings.risks.contains(&Risk::PublicSecrets) {
-        environment::remove_default_passwords(file, values, notes);
-        environment::take_passwords(file, &mut files, notes);
-    }
-    volumes::add_moved_data_folders(file, &files, plan.inspect);
-    if let Some(path) = plan.variables {
-        environment::require_values(file, values, path, notes);
-    }
-    if plan.variables.is_some() || values.names().next().is_some() {
-        environment::take_dotenv(file, values, &mut files, notes);
-    }
+    let path = plan
+        .variables
+        .map_or(plan.folder.join(".env"), Path::to_owned);
+    environment::require_values(file, values, &path, notes);
+    environment::require_earlier_values(file, plan.previous, values, &path, notes);
+    environment::take(file, settings, plan.folder, values, &mut files, notes)?;
     local::salt(&mut files, &plan.secret.with_file_name(SALT_KEY))?;
     Ok(files)
-}
-
-/// Repeats the audit of the databases with the private files and variables, which only the owner can see.
-fn check_revealed(application: &Application, files: &Files, notes: &mut Notes) {
-    let mut findings = Findings::default();
-    databases::find(
-        &files.reveal(&application.file),
-        &application.settings,
-        &mut findings,
-    );
-    notes.problems.extend(findings.faults);
 }
 
 /// Returns the outer file and the inner one.

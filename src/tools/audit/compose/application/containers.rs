@@ -9,24 +9,16 @@ use synod_compose::syntax::{Mount, Source, clean_path, is_within};
 use synod_compose::{Risk, Yaml};
 
 const REGENERATE: &str = "Write the file again with `synod compose protect`";
-const TOP_KEYS: [&str; 7] = [
-    "configs", "name", "networks", "secrets", "services", "version", "volumes",
-];
-const UNMEASURED: [(&str, &str); 5] = [
+const UNMEASURED: [(&str, &str); 4] = [
     ("build", "Push the image, and name it by its digest"),
     ("env_file", "Move its variables to `environment`"),
     ("extends", "Copy those settings here"),
     ("label_file", "Move its labels to `labels`"),
-    ("provider", "Remove it"),
 ];
 
 /// The rules for every service.
 pub(super) fn check_all(file: &Yaml, review: &mut Review) {
-    for (key, _) in file.entries() {
-        if !TOP_KEYS.contains(&key.as_str()) && !key.starts_with("x-") {
-            review.error(key, "the effect of this key cannot be audited. Remove it");
-        }
-    }
+    super::keys::check(file, review);
     for (name, service) in file.get("services").entries() {
         let image = service.get("image").text().unwrap_or_default();
         if layout::digest(image).is_none() {

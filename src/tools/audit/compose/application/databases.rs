@@ -3,6 +3,7 @@
 use super::client::{Client, Kind};
 use super::review::Review;
 use synod_compose::databases::{self, Findings};
+use synod_compose::logins::{self, View};
 use synod_compose::settings::{KEY, Settings};
 use synod_compose::{Risk, Server, Yaml, ports, syntax};
 
@@ -28,19 +29,15 @@ fn guards(file: &Yaml) -> impl Iterator<Item = (&str, Client)> {
         .filter_map(|(name, it)| Some((name.as_str(), Client::read(Kind::Guard, it).ok()?)))
 }
 
-/// Reports a password in a server's options. Redis has no variable for it.
+/// Reports a password in a server's options, which are public.
 pub(super) fn check_passwords(file: &Yaml, settings: &Settings, review: &mut Review) {
-    let programs = programs(file);
-    let is_literal =
-        |it: String| !it.is_empty() && !it.starts_with("--") && !it.contains(['$', '`']);
-    for server in Server::all(&programs, settings) {
-        for option in ["requirepass", "masterauth"] {
-            if !review.is_development && server.option(option).is_some_and(is_literal) {
-                let why = format!(
-                    "this file is public, and so is the value of {option}. Write ${{PASSWORD:?}}, and send the value as a variable"
-                );
-                review.risk(Risk::PublicSecrets, server.name, why);
-            }
+    for server in Server::every(&programs(file), settings) {
+        if let Some(option) = logins::public_password(&server) {
+            let why = format!(
+                "this file is public, and so is the password in its option {option}. Write ${{PASSWORD:?}} there, and make \
+                 the value a variable"
+            );
+            review.risk(Risk::PublicSecrets, server.name, why);
         }
     }
 }
@@ -68,6 +65,12 @@ pub(super) fn check(file: &Yaml, settings: &Settings, review: &mut Review) {
             review.risk(Risk::UnprotectedData, name, why);
         }
     }
+    findings.faults.extend(logins::check(
+        &programs,
+        settings,
+        &health_ports,
+        View::Measured,
+    ));
     // Guard ends no TLS for a single service, and its own port is not the database's.
     let exempt = Settings {
         tls: health_ports.into_iter().collect(),

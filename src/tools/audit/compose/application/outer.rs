@@ -5,7 +5,7 @@ use super::client::{self, Flags};
 use super::layout::{self, FOLDER, INSTALLED, INSTALLER, SOCKET};
 use anyhow::{Context, Result, ensure};
 use std::net::SocketAddr;
-use synod_compose::variables::REGISTRY_LOGIN;
+use synod_compose::variables::{GATEWAY_DOMAIN, REGISTRY_LOGIN};
 use synod_compose::{Application, Yaml, files, networks, paths};
 
 pub const SERVICE: &str = "application";
@@ -50,11 +50,12 @@ pub(super) fn first_layout(
     let health = health_port(application, &flags)?;
     let binary = layout::binary(synod_image);
     let mut service = Yaml::map([("image", engine.into())]);
-    // Without a value, a variable stays unset unless dstack has it. Only the inner Docker Compose substitutes it.
+    // Without a value, a variable stays unset unless dstack has it. The application's own values are among the files.
     application
         .variables
         .iter()
         .map(String::as_str)
+        .filter(|it| *it == GATEWAY_DOMAIN)
         .chain(
             files::VARIABLES
                 .into_iter()

@@ -24,9 +24,6 @@ const VERIFIED: [&str; 12] = [
     "SYNOD_SIDECAR_RPC",
 ];
 const SECRETS: [&str; 2] = ["SYNOD_GUARD_BUCKET_SECRET", "SYNOD_GUARD_BUCKET_TOKEN"];
-/// A variable whose name ends in one of these holds a secret.
-const SECRET_ENDINGS: &str =
-    "_ACCESS_KEY _API_KEY _AUTH_TOKEN _PASS _PRIVATE_KEY _SECRET_KEY PASSWD PASSWORD SECRET";
 /// Shells, loaders, interpreters, Docker and dstack's boot script choose code by these. `*` matches any ending.
 const SELECT_CODE: &str = "APP_COMPOSE_FILE BASH* BUILDKIT_* BUILDX_* CDPATH CLASSPATH COMPOSE_* DOCKER_* ENV GCONV_PATH \
     GLIBC_TUNABLES HOME IFS JAVA_TOOL_OPTIONS LD_* NERDCTL_* NODE_OPTIONS NODE_PATH PATH PERL5* PS4 PYTHONHOME \
@@ -235,34 +232,7 @@ fn environment(place: &str, service: &Yaml, review: &mut Review) {
             }
             review.variables.extend(used.into_iter().map(str::to_owned));
         }
-        if !review.is_development && value.is_some_and(|it| reveals_secret(name, it)) {
-            let why = format!(
-                "this file is public, and so is the value of {name}. Write ${{{name}:?}}, and send the value as a variable"
-            );
-            review.risk(Risk::PublicSecrets, place, why);
-        }
     }
-}
-
-/// Whether the text is a secret, or has one as its default. A switch such as `ALLOW_EMPTY_PASSWORD=yes` is none.
-pub fn reveals_secret(name: &str, text: &str) -> bool {
-    let default = text
-        .strip_prefix("${")
-        .and_then(|it| it.strip_suffix('}')?.split_once('-'))
-        .filter(|it| !it.0.contains(['?', '+', '}']));
-    let value = syntax::literal(default.map_or(text, |it| it.1)).unwrap_or_default();
-    let name = format!("_{}", name.to_ascii_uppercase());
-    let is_named = SECRET_ENDINGS.split(' ').any(|it| name.ends_with(it));
-    is_named && !value.is_empty() && synod_input::boolean(&value).is_err() || has_url_password(text)
-}
-
-/// Whether the text has a URL with a literal password, such as `postgres://user:password@host`.
-fn has_url_password(text: &str) -> bool {
-    let authorities = text.split("://").skip(1);
-    authorities
-        .filter_map(|it| it.split(['/', '?', ' ', ',']).next()?.rsplit_once('@'))
-        .filter_map(|it| it.0.rsplit_once(':').filter(|_| !it.0.ends_with('}')))
-        .any(|(_, password)| !password.is_empty() && !password.contains(['$', '{', '%', '<']))
 }
 
 fn config(name: &str, definition: &Yaml, is_run: bool, review: &mut Review) {

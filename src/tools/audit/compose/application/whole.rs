@@ -21,7 +21,9 @@ pub(super) fn check(file: &Yaml, client: &Client, review: &mut Review) -> bool {
             return true;
         }
     };
-    if let Err(why) = compare(file, client, &application, review) {
+    let (file, mut open) = without_passed_variables(file, &application);
+    open.extend(application.variables.get(GATEWAY_DOMAIN).cloned());
+    if let Err(why) = compare(&file, client, &application, review) {
         review.error(outer::SERVICE, format!("{why:#}"));
     }
     let inner = &application.without_files();
@@ -65,10 +67,30 @@ pub(super) fn check(file: &Yaml, client: &Client, review: &mut Review) -> bool {
         summarise_commits(&application, mode, review);
     }
     summarise(&application, review);
+    summarise_owner(&application, &open, review);
     summarise_files(&application, review);
     review.files = application.settings.files;
     review.platforms = Some(application.settings.platforms);
     authentication::reaches_the_guest(inner)
+}
+
+/// Releases up to 0.6.0 passed the application's variables from dstack to guard. Returns the outer file without them, and
+/// the names of those that override `.env`.
+fn without_passed_variables(file: &Yaml, application: &Application) -> (Yaml, Vec<String>) {
+    let mut file = file.clone();
+    let environment = file
+        .entry("services")
+        .entry(outer::SERVICE)
+        .entry("environment");
+    let is_own = |name: &String| application.variables.contains(name) && name != GATEWAY_DOMAIN;
+    let passed = environment
+        .entries()
+        .iter()
+        .filter(|it| is_own(&it.0) && it.1.is_null());
+    let mut names = Vec::from_iter(passed.map(|it| it.0.clone()));
+    names.iter().for_each(|it| environment.remove(it));
+    names.retain(|_| !application.settings.has_fixed_variables);
+    (file, names)
 }
 
 fn compare(
@@ -165,11 +187,10 @@ fn summarise_files(application: &Application, review: &mut Review) {
             .filter(|it| it.0 == *name)
             .map(|it| it.1.as_str());
         let usage = match (
-            name.strip_prefix(files::ENVIRONMENT),
+            files::describe_variable(name),
             name.strip_prefix(files::VOLUME),
         ) {
-            _ if name == files::DOTENV => "the values of the file's variables".to_owned(),
-            (Some(service), _) => format!("variables of {service}"),
+            (Some(variable), _) => format!("the value of {variable}"),
             (_, Some(volume)) => format!("files in the volume {volume}"),
             (None, None) => Vec::from_iter(places).join(", "),
         };
@@ -177,17 +198,10 @@ fn summarise_files(application: &Application, review: &mut Review) {
     }
 }
 
-fn summarise_owner(application: &Application, review: &mut Review) {
+/// `open` names the variables that come from dstack.
+fn summarise_owner(application: &Application, open: &[String], review: &mut Review) {
     let settings = &application.settings;
     review.say(ACCESS, settings.owner_access.describe(settings.owner_key));
-    let is_open = |it: &&String| !settings.has_fixed_variables || *it == GATEWAY_DOMAIN;
-    let open = Vec::from_iter(
-        application
-            .variables
-            .iter()
-            .filter(is_open)
-            .map(String::as_str),
-    );
     if !open.is_empty() {
         let names = open.join(", ");
         review.say(
@@ -288,7 +302,6 @@ fn summarise(application: &Application, review: &mut Review) {
             ),
         );
     }
-    summarise_owner(application, review);
     review.say(
         "platforms",
         Vec::from_iter(application.settings.platforms.iter().copied()).join(", "),

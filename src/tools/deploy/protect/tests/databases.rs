@@ -3,6 +3,7 @@
 use super::whole::{inner, make, make_after};
 use super::*;
 use synod_compose::presets::KEEP_DUMP;
+use synod_compose::{Application, images};
 
 const SYNC: &str = "--appendonly yes --appendfsync always";
 
@@ -26,6 +27,7 @@ fn keeps_dump(made: &Protected) -> bool {
 
 #[test]
 fn redis_syncs_by_default_in_both_forms() {
+    write_dotenv("PASSWORD=tulip");
     for (lines, ending, is_new_log) in [
         ("", format!("redis-server {SYNC}"), true),
         (
@@ -98,7 +100,7 @@ fn a_redis_without_the_preset_must_sync_too() {
     let synced = format!("command: redis-server {SYNC}");
     for (name, lines, settings) in [
         ("redis", "", "presets: {app: none},"),
-        ("me/queue", "command: redis-server", ""),
+        ("me/queue", "entrypoint: /start\ncommand: redis-server", ""),
         ("redis/redis-stack-server", "", ""),
     ] {
         let text = |lines, more| format!("{}x-synod: {{{settings} {more}}}", image(name, lines));
@@ -112,14 +114,20 @@ fn a_redis_without_the_preset_must_sync_too() {
 }
 
 #[test]
-fn a_password_in_the_command_of_redis_is_refused() {
-    let text = redis("command: redis-server --requirepass tulip");
-    let why = format!("{:#}", make(&text).err().unwrap());
-    assert!(
-        why.contains("public-secrets") && !why.contains("tulip"),
-        "{why}"
-    );
-    make(&(text + "x-synod: {unsafe: [public-secrets]}")).unwrap();
+fn a_password_in_the_settings_of_redis_is_refused() {
+    for lines in [
+        "command: redis-server --requirepass tulip",
+        "command: redis-server --requirepass ${PASSWORD:-tulip}",
+        "command: [--user, app, 'on', '>tulip']",
+        "environment: {VALKEY_EXTRA_FLAGS: --primaryauth tulip}",
+    ] {
+        let why = format!("{:#}", make(&redis(lines)).err().expect(lines));
+        assert!(
+            why.contains("public-secrets") && !why.contains("tulip"),
+            "{why}"
+        );
+        make(&(redis(lines) + "x-synod: {unsafe: [public-secrets]}")).unwrap();
+    }
 }
 
 #[test]
@@ -147,8 +155,10 @@ fn the_script_gets_the_servers_own_file_names() {
 
 #[test]
 fn a_databases_port_gets_tls_unless_it_has_its_own() {
-    let text = redis("ports: ['6379:6379', '127.0.0.1:1:6379']")
-        + "  web: {image: web, ports: ['80:80']}\nx-synod:\n";
+    write_dotenv("PASSWORD=tulip");
+    let text =
+        redis("ports: ['6379:6379', '127.0.0.1:1:6379']\ncommand: [--requirepass, $PASSWORD]")
+            + "  web: {image: web, ports: ['80:80']}\nx-synod:\n";
     for (setting, expected) in [
         ("", &[6379][..]),
         ("  caches: [app]", &[6379]),
@@ -210,5 +220,158 @@ fn a_database_without_a_preset_is_known_by_its_port() {
         let named = text + "x-synod: {own-tls: [7000]}";
         assert_eq!(tls(&named), [0; 0]);
         protect_single(&named).unwrap();
+    }
+}
+
+/// A file whose service `db` has these keys and a volume at `folder`.
+fn database(image: &str, folder: &str, keys: &str) -> String {
+    format!(
+        "services:\n  db: {{image: '{image}@sha256:{DIGEST}', volumes: ['data:{folder}'], {keys}}}\nvolumes: {{data: }}\n"
+    )
+}
+
+/// Protects a whole application, every image of which has this configuration.
+fn with_config(text: &str, config: &Value) -> Result<Protected, String> {
+    let options = Options {
+        dir: None,
+        ..options(&[])
+    };
+    let about = json!({ "RepoDigests": [format!("docker@sha256:{DIGEST}")], "Config": config });
+    protect(&options, text, &Yaml::Null, &|_| Some(about.clone())).map_err(|it| format!("{it:#}"))
+}
+
+const POSTGRES_DATA: &str = "/var/lib/postgresql/data";
+
+#[test]
+fn a_database_is_known_by_what_its_image_starts() {
+    let redis = |program: Value| {
+        let mut config = program;
+        config["WorkingDir"] = "/data".into();
+        config
+    };
+    #[rustfmt::skip]
+    let cases = [
+        ("me/carts", "/data", redis(json!({"Cmd": ["redis-server"]})), Ok(Some("redis"))),
+        ("me/carts", "/data", redis(json!({"Entrypoint": ["/usr/bin/valkey-server"]})), Ok(Some("redis"))),
+        ("me/carts", "/data", redis(json!({"Cmd": ["/bin/sh", "-c", "redis-server"]})), Ok(Some("redis"))),
+        ("me/carts", "/data", json!({"Cmd": ["redis-server"], "WorkingDir": "/other"}), Err("no volume")),
+        ("me/carts", "/data", redis(json!({"Cmd": ["redis-server", "--appendonly", "no"]})), Err("synced")),
+        ("me/carts", "/data", redis(json!({"Cmd": ["valkey-server"], "Env": ["VALKEY_EXTRA_FLAGS=--appendonly no"]})), Err("synced")),
+        ("me/redis", "/data", json!({"Entrypoint": ["/start"]}), Err("cannot tell")),
+        ("me/orders", POSTGRES_DATA, json!({"Entrypoint": ["/prepare"], "Cmd": ["postgres"]}), Ok(Some("postgres"))),
+        ("me/postgres", POSTGRES_DATA, json!({"Cmd": ["postgres", "-c", "fsync=off"]}), Err("synced")),
+        ("me/postgres", POSTGRES_DATA, json!({"Cmd": ["patroni"]}), Ok(None)),
+        ("me/migrate", "/data", json!({"Entrypoint": ["goose", "postgres"], "Cmd": ["up"]}), Ok(None)),
+        ("me/documents", "/data/db", json!({"Cmd": ["mongod"]}), Err("unsynced-mongodb")),
+        ("postgres", POSTGRES_DATA, json!({"Cmd": ["postgres"], "Env": ["PGDATA=/var/lib/postgresql/18/docker"]}), Err("Mount it at")),
+    ];
+    for (image, folder, config, expected) in cases {
+        let text = database(image, folder, "");
+        match (with_config(&text, &config), expected) {
+            (Ok(made), Ok(preset)) => {
+                let it = inner(&made);
+                assert_eq!(
+                    it.databases.first().map(|it| it.preset.name),
+                    preset,
+                    "{config}"
+                );
+                assert!(
+                    !images::hides_fault(&it.file, &it.settings, "db", &config),
+                    "{config}"
+                );
+            }
+            (Err(why), Err(cause)) => assert!(why.contains(cause), "{config}: {why}"),
+            (made, _) => panic!("{config}: {:?}", made.err()),
+        }
+    }
+    // Guard has the image, even if the owner's Docker has not.
+    let blind = Application::parse(&database("me/carts", "/data", "")).unwrap();
+    assert!(images::hides_fault(
+        &blind.file,
+        &blind.settings,
+        "db",
+        &redis(json!({"Cmd": ["redis-server"]}))
+    ));
+}
+
+#[test]
+fn the_settings_of_a_database_are_public_and_count() {
+    write_dotenv("FLAGS=--maxmemory 1gb\nPASSWORD=tulip\nSMUGGLED=a --appendonly no");
+    let valkey = |flags: &str| {
+        database(
+            "valkey",
+            "/data",
+            &format!("environment: {{VALKEY_EXTRA_FLAGS: '{flags}'}}"),
+        )
+    };
+    let made = make(&valkey("--requirepass ${PASSWORD:?set a password}")).unwrap();
+    assert!(made.yaml.contains("--requirepass") && !made.yaml.contains("tulip"));
+    let postgres = |keys| database("postgres:17", POSTGRES_DATA, keys);
+    for (text, cause) in [
+        (valkey("--appendonly no"), "synced"),
+        (valkey("${FLAGS}"), "private value"),
+        (valkey("--requirepass ${SMUGGLED}"), "synced"),
+        (postgres("command: [postgres, -c, $FLAGS]"), "private value"),
+        (
+            postgres("environment: {POSTGRES_INITDB_WALDIR: /log}"),
+            "/log",
+        ),
+        (database("postgres:18.1", POSTGRES_DATA, ""), "Mount it at"),
+        (database("mongo:8", "/data/db", ""), "journal=true"),
+    ] {
+        let why = format!("{:#}", make(&text).err().expect(&text));
+        assert!(why.contains(cause), "{text}: {why}");
+    }
+    make(&(database("mongo:8", "/data/db", "") + "x-synod: {unsafe: [unsynced-mongodb]}")).unwrap();
+
+    let made = make(&database("valkey", "/data", "environment: {OTHER: a}")).unwrap();
+    let hidden = made
+        .json
+        .replace("env-db=OTHER", "env-db=VALKEY_EXTRA_FLAGS");
+    assert!(
+        compose::audited(&hidden, KMS)
+            .unwrap_err()
+            .to_string()
+            .contains("VALKEY_EXTRA_FLAGS")
+    );
+}
+
+#[test]
+fn a_database_is_published_only_with_a_login() {
+    write_dotenv("PASSWORD=tulip\nEMPTY=");
+    let script = "command: [sh, -c, 'exec redis-server --requirepass \"$$P\"']";
+    #[rustfmt::skip]
+    let cases = [
+        ("redis", "/data", "", false),
+        ("redis", "/data", "environment: {REDIS_PASSWORD: a}", false),
+        ("redis", "/data", "command: [--requirepass, $EMPTY]", false),
+        ("redis", "/data", "command: [--requirepass, $PASSWORD]", true),
+        ("redis", "/data", &format!("{script}, environment: {{P: $PASSWORD}}"), true),
+        ("redis", "/data", &format!("{script}, environment: {{P: $EMPTY}}"), false),
+        ("valkey", "/data", "environment: {VALKEY_EXTRA_FLAGS: --requirepass $PASSWORD}", true),
+        ("postgres", POSTGRES_DATA, "environment: {POSTGRES_PASSWORD: a}", true),
+        ("postgres", POSTGRES_DATA, "environment: {POSTGRES_PASSWORD: a, POSTGRES_HOST_AUTH_METHOD: trust}", false),
+        ("mysql", "/var/lib/mysql", "environment: {MYSQL_ALLOW_EMPTY_PASSWORD: 'yes', MYSQL_PASSWORD: a}", false),
+        ("mysql", "/var/lib/mysql", "environment: {MYSQL_ROOT_PASSWORD: $EMPTY}", false),
+        ("mysql", "/var/lib/mysql", "environment: {MYSQL_ROOT_PASSWORD: a}, command: --skip-grant-tables", false),
+        ("mysql", "/var/lib/mysql", "environment: {MYSQL_ROOT_PASSWORD_FILE: /a}", true),
+        ("mongo", "/data/db", "", false),
+        ("mongo", "/data/db", "environment: {MONGO_INITDB_ROOT_PASSWORD: a}", true),
+    ];
+    for (image, folder, keys, has_login) in cases {
+        let text = |port: &str, risk: &str| {
+            database(image, folder, &format!("ports: ['{port}'], {keys}"))
+                + &format!("x-synod: {{unsafe: [unsynced-mongodb, {risk}]}}")
+        };
+        let why = make(&text("7000:7000", ""))
+            .err()
+            .map(|it| format!("{it:#}"));
+        assert_eq!(
+            why.as_ref().map(|it| it.contains("no login")),
+            (!has_login).then_some(true),
+            "{keys}: {why:?}"
+        );
+        make(&text("7000:7000", "open-database")).unwrap();
+        make(&text("127.0.0.1:7000:7000", "")).unwrap();
     }
 }

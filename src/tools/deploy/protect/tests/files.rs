@@ -16,13 +16,13 @@ impl Project {
         project
     }
 
-    fn write(&self, path: &str, text: &str) {
+    pub(super) fn write(&self, path: &str, text: &str) {
         let path = self.0.path().join(path);
         std::fs::create_dir_all(path.with_file_name("")).unwrap();
         std::fs::write(path, text).unwrap();
     }
 
-    fn make_after(&self, previous: &Yaml, text: &str) -> Result<Protected> {
+    pub(super) fn make_after(&self, previous: &Yaml, text: &str) -> Result<Protected> {
         let file = self.0.path().join("compose.yaml").display().to_string();
         protect(
             &Options {
@@ -34,6 +34,10 @@ impl Project {
             previous,
             &docker,
         )
+    }
+
+    pub(super) fn path(&self, name: &str) -> PathBuf {
+        self.0.path().join(name)
     }
 
     pub(super) fn make(&self, text: &str) -> Protected {
@@ -49,7 +53,7 @@ impl Project {
 }
 
 /// The items as guard gets them.
-fn received(made: &Protected) -> Files {
+pub(super) fn received(made: &Protected) -> Files {
     let packed = made.whole.iter().flat_map(|it| &it.packed);
     Files::unpack(
         &inner(made).settings.files,
@@ -129,14 +133,7 @@ fn private_files_reach_guard_and_only_their_hashes_are_measured() {
         ["", "hidden-path", "hidden-path/a"]
     );
     assert_eq!(paths(&files, "volume-bind-site"), ["", "index.html"]);
-    assert_eq!(
-        files.variable("NAME", Some(String::new())).unwrap(),
-        "hidden-name #\\\""
-    );
-    assert_eq!(
-        files.variable("NAME", Some("sent".to_owned())).unwrap(),
-        "sent"
-    );
+    assert_eq!(files.variable("NAME").unwrap(), "hidden-name #\\\"");
 
     files.add_environments(&mut file);
     let environment = file.get("services").get("app").get("environment");
@@ -219,7 +216,7 @@ fn the_audit_accepts_only_a_disclosure_with_the_measured_hash() {
 
 #[test]
 fn a_variable_can_be_code_only_while_guard_authenticates_it() {
-    let made = Project::new(&[]).make(&file(
+    let made = Project::new(&[(".env", "CODE=a\nUSER=b")]).make(&file(
         "command: sh -c 'run $CODE'\nhealthcheck: {test: 'check $USER'}",
     ));
     assert!(compose::audited(&made.json, KMS).unwrap()[0].starts_with("unaudited: app"));
@@ -305,22 +302,6 @@ fn an_absolute_path_comes_along_if_it_has_files_here() {
 }
 
 #[test]
-fn a_password_as_a_default_needs_a_value_in_its_place() {
-    let text = file("environment: {DB_PASSWORD: '${PASSWORD:-hidden}'}");
-    assert!(
-        Project::new(&[])
-            .refusal(&text)
-            .contains("Set PASSWORD in .env")
-    );
-    assert!(
-        !Project::new(&[(".env", "PASSWORD=own")])
-            .make(&text)
-            .json
-            .contains("hidden")
-    );
-}
-
-#[test]
 fn the_data_of_a_local_run_does_not_join_the_deployed_data() {
     let (project, text) = (Project::new(&[]), file("volumes: ['./data:/data']"));
     let previous = Yaml::parse(&project.make(&text).yaml).unwrap();
@@ -367,7 +348,7 @@ fn a_private_file_cannot_make_a_database_lose_writes() {
             "volumes: ['./fast.conf:/etc/postgresql.conf']",
             "before it has synced",
         ),
-        ("env_file: moved.env", "no volume holds"),
+        ("env_file: moved.env", "PGDATA must be public"),
     ] {
         assert!(
             project
@@ -424,7 +405,7 @@ networks: {proxy: {external: true}}");
 #[test]
 fn an_old_engine_is_refused_for_a_newer_key() {
     let text = |engine: &str| {
-        file("post_start: [{command: [a, $B]}]") + "x-synod: {engine: 'docker:" + engine + "-dind'}"
+        file("post_start: [{command: [a, b]}]") + "x-synod: {engine: 'docker:" + engine + "-dind'}"
     };
     let project = Project::new(&[]);
     assert!(project.refusal(&text("26.1")).contains("post_start"));
@@ -439,6 +420,7 @@ fn only_guard_gets_the_login_of_a_registry() {
     )]);
     let file = |keys| format!("services: {{app: {{image: 'store:1', {keys}}}}}");
     let whole = project.make(&file("env_file: .env")).whole.unwrap();
+    assert_eq!(whole.unused, [""; 0]);
     assert!(
         whole
             .packed

@@ -1,6 +1,7 @@
 //! When the variables of an application count as authenticated.
 
 use super::*;
+use crate::protect::keys::{FOLDER, SECRET_FILE};
 use synod_audit::compose::Variables;
 
 fn checking() -> Options {
@@ -76,14 +77,13 @@ fn a_single_service_gets_a_private_secret_and_never_that_of_an_example() {
         options.words.retain(|it| !sidecar || it != OWNER);
         run(&options).unwrap();
         let read = |name| std::fs::read_to_string(folder.path().join(name)).unwrap();
-        assert!(
-            read("app-compose.json").contains(&synod_attest::variables::hash(&read(SECRET_FILE)))
-        );
+        let secret = &*format!("{FOLDER}/{SECRET_FILE}");
+        assert!(read("app-compose.json").contains(&synod_attest::variables::hash(&read(secret))));
         assert_eq!(
             compose::variables_of(&read("app-compose.json")),
             Variables::Authenticated
         );
-        for name in [SECRET_FILE, "app-compose.env.example"] {
+        for name in [secret, "app-compose.env.example"] {
             let mode = folder
                 .path()
                 .join(name)
@@ -114,28 +114,56 @@ fn a_second_service_shares_the_secret_of_the_first() {
 }
 
 #[test]
-fn a_password_in_the_public_file_is_refused() {
-    for entry in [
-        "POSTGRES_PASSWORD=tulip",
-        "API_KEY=tulip",
-        "JWT_SECRET=${JWT:-tulip}",
-        "JWT_SECRET=${JWT-tulip}",
-        "DATABASE_URL=postgres://app:tulip@db/app",
-    ] {
+fn a_single_service_publishes_only_the_values_that_its_owner_lists() {
+    for entry in ["A=tulip", "A=${B:-tulip}", "A=pg://app:tulip@${HOST}/app"] {
         let text = file(&format!("environment: ['{entry}']"));
         let why = refusal(&checking(), &text);
         assert!(
-            why.contains("public-secrets") && !why.contains("tulip"),
+            why.contains("public: {app") && !why.contains("tulip"),
             "{why}"
         );
-        made_with(&checking(), &(text + "x-synod: {unsafe: public-secrets}")).unwrap();
     }
-    let harmless = "environment: ['ALLOW_EMPTY_PASSWORD=yes', 'PASSWORD_FILE=/a', 'BYPASS=a', 'PASSWORD=${A:-}', \
-        'DB_PASS=${B:?a-b}', 'A=pg://app:${C:?}@db', 'B=pg://${D:-app}@db', 'C=http://web:80/a@b']";
-    assert_eq!(
-        made_with(&checking(), &file(harmless)).unwrap().warnings,
-        [""; 0]
+    let text =
+        file("environment: ['A=tulip', 'B=', 'C=${D:?a-b}', 'E=$F', G]\ncommand: [run, rose]");
+    let made = made_with(&checking(), &(text + "x-synod: {public: {app: [A]}}")).unwrap();
+    let shown = Vec::from_iter(made.summary.iter().filter(|it| it.starts_with("public ")))
+        .into_iter()
+        .cloned()
+        .collect::<String>();
+    assert!(
+        shown.contains("A=tulip") && shown.contains("run rose"),
+        "{shown}"
     );
+}
+
+#[test]
+fn a_secret_and_a_key_beside_the_output_move_into_the_ignored_folder() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = |name: &str| folder.path().join(name);
+    let text = std::fs::read_to_string(examples().join("guestbook/compose.yaml")).unwrap();
+    let (secret, key) = ("ab".repeat(32), "cd".repeat(32));
+    for (name, text) in [
+        ("compose.yaml", &text),
+        (SECRET_FILE, &secret),
+        ("files.key", &key),
+    ] {
+        std::fs::write(path(name), text).unwrap();
+    }
+    let options = Options {
+        service: None,
+        ..without_hash(folder.path())
+    };
+    run(&options).unwrap();
+    let read = |name: &str| std::fs::read_to_string(path(FOLDER).join(name)).unwrap();
+    assert_eq!(
+        [read(SECRET_FILE), read("files.key"), read(".gitignore")],
+        [&secret, &key, "*\n"]
+    );
+    assert!(!path(SECRET_FILE).exists() && !path("files.key").exists());
+
+    std::fs::write(path(SECRET_FILE), &key).unwrap();
+    assert!(run(&options).is_err());
+    assert!(read(SECRET_FILE) == secret && path(SECRET_FILE).exists());
 }
 
 #[test]

@@ -11,8 +11,14 @@ pub(super) fn docker(image: &str) -> Option<Value> {
         "redis" | "store" => json!({ "/data": {} }),
         _ => Value::Null,
     };
+    let program = match name {
+        "postgres" => name.to_owned(),
+        "mysql" => "mysqld".to_owned(),
+        "mongo" => "mongod".to_owned(),
+        _ => format!("{name}-server"),
+    };
     Some(
-        json!({ "RepoDigests": [format!("{name}@sha256:{DIGEST}")], "Config": { "Cmd": [format!("{name}-server")], "Volumes": volumes } }),
+        json!({ "RepoDigests": [format!("{name}@sha256:{DIGEST}")], "Config": { "Cmd": [program], "WorkingDir": "/data", "Volumes": volumes } }),
     )
 }
 
@@ -38,6 +44,7 @@ pub(super) fn inner(made: &Protected) -> Application {
 }
 
 fn shop() -> String {
+    write_dotenv("POSTGRES_PASSWORD=tulip");
     std::fs::read_to_string(examples().join("shop/compose.yaml")).unwrap()
 }
 
@@ -46,11 +53,12 @@ fn the_shop_keeps_its_services_and_gets_the_nodes_protections() {
     assert!(make(&shop()).unwrap().warnings[0].contains("quota"));
     let made = make_after(&Yaml::Null, &shop(), &["--bucket=https://s3.example/b"]).unwrap();
     assert_eq!(made.warnings, [""; 0]);
-    let [access, variables] = compose::audited(&made.json, KMS)
-        .unwrap()
-        .try_into()
-        .unwrap();
-    assert!(access.starts_with("owner-access: none") && variables.ends_with("POSTGRES_PASSWORD"));
+    let mut shown = compose::audited(&made.json, KMS).unwrap();
+    shown.retain(|it| !it.starts_with("unaudited: env-"));
+    assert!(
+        matches!(&shown[..], [access] if access.starts_with("owner-access: none")),
+        "{shown:?}"
+    );
     assert_eq!(
         compose::variables_of(&made.json),
         compose::Variables::Authenticated
@@ -68,8 +76,7 @@ fn the_shop_keeps_its_services_and_gets_the_nodes_protections() {
         [
             "DSTACK_DOCKER_PASSWORD",
             "DSTACK_DOCKER_REGISTRY",
-            "DSTACK_DOCKER_USERNAME",
-            "POSTGRES_PASSWORD"
+            "DSTACK_DOCKER_USERNAME"
         ]
     );
 
@@ -79,7 +86,7 @@ fn the_shop_keeps_its_services_and_gets_the_nodes_protections() {
         let kept = service
             .entries()
             .iter()
-            .filter(|it| it.0 != "image" && it.0 != "build");
+            .filter(|it| !["build", "environment", "image"].contains(&it.0.as_str()));
         kept.for_each(|(key, value)| {
             assert_eq!(inner.file.get("services").get(name).get(key), value)
         });
@@ -184,10 +191,12 @@ fn a_volume_that_only_an_override_file_mounts_is_refused() {
     for (service, mount, is_refused) in [
         ("app", "uploads:/uploads", true),
         ("app", "other:/data", false),
-        ("app", "./src:/src", false),
+        ("app", "./src:/src", true),
+        ("app", "./src:/src:ro", false),
+        ("app", "${DATA:-./data}:/data", false),
         ("debugger", "traces:/traces", false),
     ] {
-        let extra = format!("services: {{{service}: {{volumes: ['{mount}']}}}}");
+        let extra = format!("services: {{{service}: {{volumes: !override ['{mount}']}}}}");
         std::fs::write(folder.path().join("compose.override.yaml"), extra).unwrap();
         let why = protect(&options, &text, &Yaml::Null, &docker).err();
         let names_file = why.map(|it| format!("{it:#}").contains("compose.override.yaml"));
@@ -222,19 +231,11 @@ fn a_service_that_could_bypass_guard_or_run_the_hosts_code_is_refused() {
             "already runs Synod",
         ),
         (
-            "environment: [SYNOD_GUARD_BUCKET_SECRET]",
+            "command: [a, '${SYNOD_VARIABLES_SECRET:-}']",
             "belong to guard",
         ),
-        (
-            "environment: {A: $SYNOD_VARIABLES_SECRET}",
-            "belong to guard",
-        ),
-        ("environment: {A: $LD_PRELOAD}", "LD_PRELOAD"),
+        ("command: [a, '${LD_PRELOAD:-}']", "LD_PRELOAD"),
         ("env_file: web.env", "web.env"),
-        (
-            "environment: {DB_PASSWORD: tulip}\ncommand: [a, -ptulip]",
-            "public-secrets",
-        ),
         ("volumes: {data: /data}", "list"),
         ("volumes: [{data: /data}]", "without a space"),
         ("depends_on: [missing]", "missing"),
@@ -259,7 +260,7 @@ fn the_audit_notices_an_edit_of_either_file() {
         ("- --replicate", "- --replicate\\n      - --import=/old"),
         ("8000:8000", "8000:20000"),
         ("198.19.64.0/18", "172.18.0.0/16"),
-        ("POSTGRES_PASSWORD: null", "DOCKER_HOST: null"),
+        ("DSTACK_DOCKER_PASSWORD: null", "DOCKER_HOST: null"),
         ("image: docker:29-dind@", "image: other@"),
         (&pinned, "nginx:1.28"),
         (
@@ -300,7 +301,7 @@ fn a_folder_of_dir_moves_into_its_volume_under_the_same_counter() {
         dir: Some("/var/lib/postgresql/data".to_owned()),
         ..options(&[])
     };
-    let text = shop().replace("${DSTACK_APP_DOMAIN}", "shop.example")
+    let text = shop().replace("${DSTACK_APP_DOMAIN}", "''")
         + "  unsafe: [open-variables, empty-volumes]\n";
     let partly =
         text.replace("unsafe: [", "unsafe: [unprotected-data, ") + "  presets: {db: postgres}\n";
@@ -347,7 +348,7 @@ fn a_preset_follows_the_folder_that_the_server_really_uses() {
         ("image: mysql:9\n    command: [--datadir=/other]", None),
         ("image: postgres:17\n    command: postgres -D /b", Some("b")),
         (
-            "image: postgres:17\n    environment: {PGDATA: $FOLDER}",
+            "image: postgres:17\n    environment: {PGDATA: '${FOLDER:-/b}'}",
             None,
         ),
     ] {
