@@ -12,7 +12,6 @@
 //!
 //! Release 0.6.0 wrote `dotenv` and `env-SERVICE` without a name. Such an item has any number of literal values.
 
-use crate::settings::KEY;
 use crate::syntax::{self, Mount, Source};
 use crate::yaml::{self, Yaml};
 use anyhow::{Context, Result, anyhow, bail, ensure};
@@ -147,15 +146,6 @@ pub fn describe_variable(item: &str) -> Option<String> {
         None => (usage == DOTENV).then(|| ".env".to_owned())?,
     };
     Some(format!("{} of {place}", name.unwrap_or("any variable")))
-}
-
-/// The names of the variables that a service of a measured file gets in private.
-pub fn private_names<'a>(file: &'a Yaml, service: &str) -> Vec<&'a str> {
-    let items = file.get(KEY).get("files").entries().iter();
-    let own = items
-        .map(|it| split_name(&it.0))
-        .filter(|it| it.0.strip_prefix(ENVIRONMENT) == Some(service));
-    own.filter_map(|it| it.1).collect()
 }
 
 /// Where guard's container has a read-only item.

@@ -102,7 +102,7 @@ fn missing_login(server: &Server<'_>) -> Option<String> {
 fn is_set(server: &Server<'_>, name: &str) -> bool {
     match server.variable(name) {
         Some(text) => !text.is_empty(),
-        None => files::private_names(server.file, server.name).contains(&name),
+        None => server.is_private(name),
     }
 }
 

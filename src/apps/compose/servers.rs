@@ -225,6 +225,12 @@ impl<'a> Server<'a> {
         Some(text.map_or(format!("${{{name}}}"), str::to_owned))
     }
 
+    /// Whether the service gets this variable in private.
+    pub(crate) fn is_private(&self, name: &str) -> bool {
+        let item = format!("{}{}={name}", files::ENVIRONMENT, self.name);
+        !self.file.get(KEY).get("files").get(&item).is_null()
+    }
+
     /// The text of the variable that has this meaning.
     pub(crate) fn setting(&self, meaning: Variable) -> Option<String> {
         let (name, _) = self.settings().find(|it| it.1 == meaning)?;
@@ -248,10 +254,9 @@ impl<'a> Server<'a> {
 
     /// Names a place through which a value that the file does not show could set any option.
     pub(crate) fn hidden_setting(&self) -> Option<&'static str> {
-        let private = files::private_names(self.file, self.name);
         let is_hidden = |(name, meaning): &(&str, Variable)| {
             let text = self.variable(name).unwrap_or_default();
-            private.contains(name)
+            self.is_private(name)
                 || match meaning {
                     Variable::Options(_) => has_unknown_option(&split(&text)),
                     Variable::Option(_) | Variable::LogFolder => {
