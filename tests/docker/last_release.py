@@ -2,6 +2,7 @@
 
 import contextlib
 import os
+import re
 from dataclasses import replace
 from pathlib import Path
 
@@ -27,11 +28,11 @@ def snapshots(it: simulated.Deployment) -> set[int]:
     return {snapshot["number"] for snapshot in it.status()[it.copy_that_is("serving")]["snapshots"]}
 
 
-def programs(it: simulated.Deployment) -> set[int]:
-    """The size of the program that each copy's guard runs."""
-    script = "for it in $(grep -l 'guard' /proc/[0-9]*/cmdline); do stat -Lc %s ${it%cmdline}exe; done; true"
-    command = ["sh", "-c", script]
-    return {int(size) for copy in it.status() for size in run("docker", "exec", it.container(copy), *command).split()}
+def all_run(it: simulated.Deployment, binary: Path) -> bool:
+    """Whether each copy's guard has the version of this binary."""
+    script = "for it in $(grep -l 'guard' /proc/[0-9]*/cmdline); do ${it%cmdline}exe --version; done; true"
+    outputs = [run("docker", "exec", it.container(copy), "sh", "-c", script) for copy in it.status()]
+    return all(set(re.findall(r"(?m)^synod .*", text)) == {run(binary, "--version")} for text in outputs)
 
 
 def upgrade(folder: Path) -> None:
@@ -44,7 +45,8 @@ def upgrade(folder: Path) -> None:
 
         def install(binary: Path) -> None:
             """The simulator starts each guest from its own path, so a guest gets this binary at its next start."""
-            run("mount", "--bind", binary, program)
+            # On a shared mount, the next binary would also cover this one at its original path.
+            run("mount", "--bind", "--make-private", binary, program)
             stack.callback(run, "umount", "--lazy", program)
 
         install(released)
@@ -60,12 +62,12 @@ def upgrade(folder: Path) -> None:
                 install(SYNOD)
                 # This build's commands work with the released guard.
                 it.synod("app", "cp", NAME, "web:/mounts/uploads", "saved")
-                assert released.stat().st_size in programs(it)
+                assert all_run(it, released)
                 earlier, orders = snapshots(it), set(customers.acknowledged)
 
                 it.settings["image"] = f"synod@sha256:{'7' * 64}"
                 it.deploy()
-                assert SYNOD.stat().st_size in programs(it) and released.stat().st_size not in programs(it)
+                assert all_run(it, SYNOD)
                 check_data(it, customers, files)
                 taken = min(snapshots(it) - earlier)
                 measured = (folder / "deploy/apps" / NAME / "app-compose.json").read_text()
