@@ -97,13 +97,6 @@ impl<'a> Application<'a> {
             Version::OfFile => Draft::new(site, app, spec, folder, cluster)?,
             Version::Earlier => Draft::earlier(site, app, folder, cluster, way_back)?,
         };
-        // The simulated hosts can run this program in place of the image's.
-        if matches!(version, Version::OfFile)
-            && spec.provider != Kind::Simulator
-            && let Some(served) = Slot::Served.read(folder)?
-        {
-            draft.to_record().require_newer_guard(&served)?;
-        }
         Ok(Self {
             provider: Provider::open(spec, folder, &journal)?,
             release: draft.release.clone(),

@@ -3,7 +3,7 @@
 use super::env_file::Variables;
 use crate::journal::{self, Folder};
 use crate::protect::ingress::Domains;
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use synod_audit::compose::application::client::{Client, Kind};
@@ -11,7 +11,7 @@ use synod_audit::compose::application::layout::INSTALLER;
 use synod_audit::compose::application::outer;
 use synod_compose::files::{self, Files};
 use synod_compose::variables::REGISTRY_LOGIN;
-use synod_compose::{Application, Yaml, presets, syntax};
+use synod_compose::{Application, Yaml, syntax};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Slot {
@@ -100,39 +100,6 @@ impl Recorded {
     /// Whether both have the same image of Synod, which their installers name.
     pub(super) fn has_guard_of(&self, other: &Self) -> bool {
         self.service(INSTALLER).ok() == other.service(INSTALLER).ok()
-    }
-
-    /// Fails if this version would run on the guard of `served`, and that is too old to read its variables.
-    pub(super) fn require_newer_guard(&self, served: &Self) -> Result<()> {
-        let old = served.application()?;
-        let is_shared_item = |it: &String| {
-            files::describe_variable(it).is_some() && files::split_name(it).1.is_none()
-        };
-        let is_setting = |name: &str| {
-            presets::ALL
-                .iter()
-                .flat_map(|it| it.variables)
-                .any(|it| it.0 == name)
-        };
-        let has_public_value = |(_, service): &(String, Yaml)| {
-            syntax::environment(service)
-                .iter()
-                .any(|it| !is_setting(it.0))
-        };
-        // Only the files of releases up to 0.6.0 have either.
-        let is_old = old.settings.files.keys().any(is_shared_item)
-            || old.settings.public.is_empty()
-                && old
-                    .file
-                    .get("services")
-                    .entries()
-                    .iter()
-                    .any(has_public_value);
-        ensure!(
-            !is_old || !self.has_guard_of(served),
-            "its guard is too old to read private values, and would not start. Set `image` to this release of Synod"
-        );
-        Ok(())
     }
 
     /// Each variable of the application with its values, by the service that gets it. `.env` has no service.
