@@ -5,7 +5,7 @@
 //!                       └─────► the list of each snapshot
 //! ```
 
-use crate::catalog::Catalog;
+use crate::catalog::{Catalog, Lifetime};
 use crate::cipher;
 use crate::error::Error;
 use crate::id::{PackId, RootId};
@@ -232,6 +232,32 @@ impl Image {
 
     pub(crate) fn encode_manifest(&self) -> Vec<u8> {
         encode(&(&self.manifest, &self.catalog, &self.upgrades))
+    }
+
+    /// Ends the protection of the snapshots whose week has passed.
+    pub(crate) fn expire_upgrades(&mut self) {
+        let elapsed_s = self.catalog.clock.elapsed_s;
+        self.upgrades.retain(|_, it| elapsed_s < it.until_s);
+    }
+
+    /// Holds the packs and the root of each such snapshot in the bucket. After a revert to release 0.6.0, guard knows
+    /// only these holds. It may then drop the snapshot from its list, but can still restore it from the bucket.
+    pub(crate) fn hold_upgrades(&mut self) {
+        for snapshot in &self.manifest.snapshots {
+            let Some(upgrade) = self.upgrades.get(&snapshot.number) else {
+                continue;
+            };
+            let hold = |it: &mut Lifetime| it.held_until_s = it.held_until_s.max(upgrade.until_s);
+            for (number, lifetime) in &mut self.catalog.packs {
+                let pack = self.manifest.packs.get(number);
+                if pack.is_some_and(|it| snapshot.needs(it)) {
+                    hold(lifetime);
+                }
+            }
+            let roots = self.catalog.roots.iter_mut();
+            let own = roots.filter(|(id, _)| id.checkpoint == snapshot.number);
+            own.for_each(|(_, it)| hold(it));
+        }
     }
 
     pub(crate) fn chunk(&self, pointer: Pointer, objects: &Objects) -> Chunk {
