@@ -57,7 +57,7 @@ pub struct Item {
     pub entries: Vec<Entry>,
 }
 
-#[derive(Clone, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
     /// Relative to the item. It is empty for the item itself.
     pub path: String,

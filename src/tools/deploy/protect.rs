@@ -7,6 +7,7 @@ mod defaults;
 pub(crate) mod deployed;
 mod dotenv;
 mod environment;
+mod first_files;
 mod flags;
 mod image;
 pub(crate) mod ingress;
@@ -35,7 +36,7 @@ use anyhow::{Context, Result, bail, ensure};
 use image::Inspect;
 use notes::Notes;
 use services::Plan;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use synod_attest::variables::HASHES_OPTION;
 use synod_audit::compose::application::client::{Client, Flags, Kind};
 use synod_audit::compose::application::{self, Severity, Yaml, outer, syntax};
@@ -82,10 +83,16 @@ struct Protected {
     whole: Option<whole::Whole>,
 }
 
+fn json_path(options: &Options) -> Result<PathBuf> {
+    Ok(match &options.out {
+        Some(out) => typed_path(out)?,
+        None => typed_path(&options.file)?.with_file_name("app-compose.json"),
+    })
+}
+
 pub fn run(options: &Options) -> Result<()> {
     let input = typed_path(&options.file)?;
-    let json = options.out.as_deref().map(typed_path).transpose()?;
-    let json = json.unwrap_or_else(|| input.with_file_name("app-compose.json"));
+    let json = json_path(options)?;
     let yaml = json.with_extension("yaml");
     ensure!(json != yaml, "--out names the JSON file. End it with .json");
     let text = read_text("FILE", &options.file)?;
@@ -203,6 +210,7 @@ fn protect(
             secret: &keys::secret_file(options)?,
             variables: None,
             previous,
+            items: &json_path(options)?.with_extension("files"),
             inspect,
             addresses: whole::Addresses::AsDefaults,
             clients: whole::Clients::Remote,

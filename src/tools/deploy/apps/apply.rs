@@ -59,6 +59,7 @@ impl Application<'_> {
         key.map_or(Ok(()), |it| {
             self.provider.pin_kms(&it, &self.journal.kms_keys)
         })?;
+        crate::protect::deployed::record_volumes(&self.folder.path, &self.draft.application)?;
         self.folder.write(COMPOSE_YAML, &self.release.yaml)?;
         self.folder.write(COMPOSE_JSON, &self.release.json)
     }

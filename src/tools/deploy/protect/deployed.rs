@@ -16,6 +16,9 @@ use synod_audit::compose::application::client::{Client, Flags, Kind};
 use synod_audit::compose::application::outer;
 use synod_compose::Application;
 
+/// The folder of the private files, within the application's.
+const ITEMS: &str = "files";
+
 pub(crate) struct Input<'a> {
     pub compose: &'a Path,
     /// The file with the values of the variables. Only the default, `.env`, may be missing.
@@ -113,6 +116,7 @@ fn generate(input: &Input<'_>) -> Result<Output> {
         secret: &folder.join(crate::secrets::SECRET),
         variables: Some(input.variables),
         previous: &previous,
+        items: &folder.join(ITEMS),
         inspect: &|image| known.borrow_mut().inspect(image),
         addresses: whole::Addresses::OnlyInVariables,
         clients: whole::Clients::Remote,
@@ -144,7 +148,7 @@ fn generate(input: &Input<'_>) -> Result<Output> {
             .map(|_| ("rpc".to_owned(), Some("https://rpc.example".to_owned()))),
     );
     (input.parse)(Kind::Guard, &complete)?;
-    local::store(&whole.files, &folder.join("files"))?;
+    local::store(&whole.files, &folder.join(ITEMS))?;
     Ok(Output {
         yaml,
         flags,
@@ -156,6 +160,11 @@ fn generate(input: &Input<'_>) -> Result<Output> {
         summary: [summary, whole.free_text].concat(),
         warnings,
     })
+}
+
+/// Records the volumes of a version that is about to run, so that they are known after a revert too.
+pub(crate) fn record_volumes(folder: &Path, application: &Application) -> Result<()> {
+    super::first_files::FirstFiles::record(&folder.join(ITEMS), application).map(drop)
 }
 
 /// The KMS of the cluster's nodes, in hex. It is `None` during a rotation.

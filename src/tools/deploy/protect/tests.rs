@@ -3,6 +3,7 @@
 mod databases;
 mod environment;
 mod files;
+mod first_files;
 mod hazards;
 mod ingress;
 mod keys;
@@ -11,7 +12,6 @@ mod whole;
 
 use super::*;
 use serde_json::{Value, json};
-use std::path::PathBuf;
 
 const OWNER: &str = "--owner=0x2222222222222222222222222222222222222222";
 const HASHES: &str =

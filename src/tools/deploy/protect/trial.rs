@@ -68,6 +68,7 @@ pub fn run(options: &Options) -> Result<()> {
         secret: &secret,
         variables: None,
         previous: &Yaml::Null,
+        items: &work,
         inspect: &image::docker,
         addresses: whole::Addresses::AsDefaults,
         clients: whole::Clients::Local,

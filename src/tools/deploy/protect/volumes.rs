@@ -277,7 +277,7 @@ impl Editor<'_, '_> {
         let item = format!("{}{volume}", files::VOLUME);
         if is_filled && !self.local.files.0.contains_key(&item) {
             let entries = self.local.read(&source).map_err(|why| {
-                anyhow!("{why:#}. To send them once, add `import: [{source}]` to x-synod, which needs `owner-access: full`. To start without them, mount `{volume}:{target}` instead, and add {volume} to the top-level `volumes`")
+                anyhow!("{why:#}. To send them to a new volume, add `import: [{source}]` to x-synod, which needs `owner-access: full`. To start without them, or if the volume exists already, mount `{volume}:{target}` instead, and add {volume} to the top-level `volumes`")
             })?;
             self.local.files.0.insert(
                 item.clone(),

@@ -1,6 +1,7 @@
 //! Writes the outer and the inner file of a whole application.
 
 use super::dotenv::Values;
+use super::first_files::FirstFiles;
 use super::flags::{self, set_default, value};
 use super::image::{self, Inspect};
 use super::ingress::{self, Domains};
@@ -16,7 +17,7 @@ use std::path::{Path, PathBuf};
 use synod_attest::variables::HASHES_OPTION;
 use synod_audit::compose::application::client::{Client, Flags, Kind};
 use synod_audit::compose::application::{outer, programs};
-use synod_compose::files::{self, Content, Files};
+use synod_compose::files::Files;
 use synod_compose::presets::REDIS;
 use synod_compose::settings::{KEY, Settings, Storage};
 use synod_compose::syntax::{Mount, Source};
@@ -40,6 +41,8 @@ pub(super) struct Plan<'a> {
     /// The file with the values of the variables, if that is not `.env`.
     pub variables: Option<&'a Path>,
     pub previous: &'a Yaml,
+    /// The folder in which the caller stores the private files of each output.
+    pub items: &'a Path,
     pub inspect: Inspect<'a>,
     pub addresses: Addresses,
     pub clients: Clients,
@@ -111,7 +114,7 @@ pub(super) fn protect(mut file: Yaml, plan: &Plan<'_>, notes: &mut Notes) -> Res
     let mut local = Local::new(plan.folder, plan.secret);
     let imports = local::name_imports(&mut settings.import, plan.folder);
     local.imports.clone_from(&imports);
-    let files = collect(&mut file, local, &values, &mut settings, plan, notes)?;
+    let mut files = collect(&mut file, local, &values, &mut settings, plan, notes)?;
     let free_text = places::show_free_text(&file);
     let has_no_volumes = file.get("volumes").entries().is_empty();
     // A trial has no data to lose.
@@ -119,10 +122,9 @@ pub(super) fn protect(mut file: Yaml, plan: &Plan<'_>, notes: &mut Notes) -> Res
         let warning = "no service has a volume, so `synod deploy` would refuse this file";
         notes.warnings.push(warning.to_owned());
     }
-    settings.files = files.hashes()?;
+    let (outer, application) = wrap(file, settings, &mut files, earlier, plan, notes)?;
     let mut packed = notes.check("files", files.pack()).unwrap_or_default();
     packed.extend(environment::registry_login(&values, &files, notes));
-    let (outer, application) = wrap(file, settings, &files, earlier, plan, notes)?;
     revealed::check(&application, &files, &values, notes);
     Ok(Whole {
         domains: ingress::check(&application, &files, &values, plan.deployment, notes),
@@ -182,7 +184,7 @@ fn collect(
 fn wrap(
     mut file: Yaml,
     mut settings: Settings,
-    files: &Files,
+    files: &mut Files,
     earlier: Option<Earlier<'_>>,
     plan: &Plan<'_>,
     notes: &mut Notes,
@@ -215,6 +217,9 @@ fn wrap(
             refuse_emptied(earlier, plan.previous, &file, &settings),
         );
     }
+    let deployed = same_data.and_then(|it| it.application.as_ref());
+    keep_first_files(deployed, &file, files, &settings, plan, notes)?;
+    settings.files = files.hashes()?;
     let (setting, before) = (
         settings.commit_on.take(),
         earlier.as_ref().map(|it| &it.client),
@@ -227,10 +232,9 @@ fn wrap(
     secure_databases(&mut file, settings, mode, plan)?;
     let text = format!("\n{file}");
     let application = Application::parse(&text)?;
-    if let Some(before) = same_data.and_then(|it| it.application.as_ref()) {
+    if let Some(before) = deployed {
         let unused = notes.check("volumes", abandoned(before, &application));
         notes.warnings.extend(unused.into_iter().flatten());
-        notes.problems.extend(filled(before, files));
     }
     if !flags.contains_key(HASHES_OPTION) {
         set_default(
@@ -435,25 +439,21 @@ fn adopted(
     Ok(Some(name))
 }
 
-/// Reports a volume of the earlier output whose folder on this machine was empty and now has files. A local run of the
-/// application leaves such files, and they must not join the deployed data.
-fn filled<'a>(before: &'a Application, files: &'a Files) -> impl Iterator<Item = String> + 'a {
-    let names = before.volumes.iter().map(|it| &it.name);
-    names.filter_map(|name| {
-        let item = format!("{}{name}", files::VOLUME);
-        let has_files = files.0.get(&item)?.entries.iter().any(|it| it.content != Content::Folder);
-        let is_new = has_files && !before.settings.files.contains_key(&item);
-        is_new.then(|| match before.settings.import.contains(name) {
-            true => format!(
-                "the volume {name} has been imported, and its folder would now be sent again. Keep it under `import`, or \
-                 mount {name} in place of the folder, and add {name} to the top-level `volumes`"
-            ),
-            false => format!(
-                "the folder of the volume {name} was empty in the earlier output, and its files would now join the \
-                 deployed data. Move them away, or add :ro to its mounts if the services only read them"
-            ),
-        })
-    })
+/// `deployed` is the earlier output, if this one continues with its data.
+fn keep_first_files(
+    deployed: Option<&Application>,
+    file: &Yaml,
+    files: &mut Files,
+    settings: &Settings,
+    plan: &Plan<'_>,
+    notes: &mut Notes,
+) -> Result<()> {
+    let Some(before) = deployed else {
+        return FirstFiles::forget(plan.items);
+    };
+    let first = FirstFiles::record(plan.items, before)?;
+    (notes.problems).extend(first.check(file, files, [&before.settings, settings]));
+    Ok(())
 }
 
 fn abandoned(before: &Application, now: &Application) -> Result<Vec<String>> {

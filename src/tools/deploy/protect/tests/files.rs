@@ -24,16 +24,15 @@ impl Project {
 
     pub(super) fn make_after(&self, previous: &Yaml, text: &str) -> Result<Protected> {
         let file = self.0.path().join("compose.yaml").display().to_string();
-        protect(
-            &Options {
-                file,
-                dir: None,
-                ..options(&[])
-            },
-            text,
-            previous,
-            &docker,
-        )
+        let options = Options {
+            file,
+            dir: None,
+            ..options(&[])
+        };
+        let made = protect(&options, text, previous, &docker)?;
+        let whole = made.whole.as_ref().unwrap();
+        local::store(&whole.files, &self.path("app-compose.files"))?;
+        Ok(made)
     }
 
     pub(super) fn path(&self, name: &str) -> PathBuf {
@@ -299,15 +298,6 @@ fn an_absolute_path_comes_along_if_it_has_files_here() {
         );
         assert_eq!(inner(&made).guest_paths.len(), 1);
     }
-}
-
-#[test]
-fn the_data_of_a_local_run_does_not_join_the_deployed_data() {
-    let (project, text) = (Project::new(&[]), file("volumes: ['./data:/data']"));
-    let previous = Yaml::parse(&project.make(&text).yaml).unwrap();
-    project.write("data/app.db-wal", "");
-    let why = project.make_after(&previous, &text).err().unwrap();
-    assert!(format!("{why:#}").contains("bind-data was empty"));
 }
 
 #[test]
