@@ -88,8 +88,8 @@ pub fn unsynced(server: &Server<'_>, settings: &Settings) -> Option<String> {
     }
     if let Some(place) = server.hidden_setting() {
         let why = format!(
-            "a private value in {place} could turn syncing off. Write each option's name in the compose file, and use \
-             variables only for their values"
+            "a private value in {place} could change how it syncs or who may log in. Write its settings in the compose \
+             file. A variable may only be the value of a named option, such as a password"
         );
         return Some(fault(name, &why));
     }

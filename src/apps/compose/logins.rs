@@ -22,10 +22,20 @@ const PASSWORD_OPTIONS: [&str; 11] = [
     "tlsClusterPassword",
     "wsrep-sst-auth",
 ];
+/// Its value may be a URL with a password.
+const CONNINFO: &str = "primary-conninfo";
 /// These let everybody in, although the server has a password.
 const OPEN_SWITCHES: [&str; 2] = ["noauth", "skip-grant-tables"];
 /// Only Bitnami's images read these. The stock images of Redis and Valkey ignore them.
 const BITNAMI_PASSWORDS: [&str; 2] = ["REDIS_PASSWORD", "VALKEY_PASSWORD"];
+
+/// Only an image whose name or command has the second text reads the variables that begin with the first.
+const OWN_PREFIXES: [(&str, &str); 4] = [
+    ("MARIADB_", "mariadb"),
+    ("MONGODB_INITDB_", "mongodb"),
+    ("MONGODB_ROOT_", "bitnami"),
+    ("POSTGRESQL_", "bitnami"),
+];
 
 /// What a check can see.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -39,9 +49,7 @@ pub enum View {
 /// Returns a fault for each database that publishes a port without a login. `others` are ports of guard itself.
 pub fn check(file: &Yaml, settings: &Settings, others: &[u16], view: View) -> Vec<String> {
     let fault = |server: Server<'_>| {
-        let items = server.service().get("ports").items().iter();
-        let mut published = items.flat_map(|it| ports::pairs(it).unwrap_or_default());
-        let (port, _) = published.find(|it| !others.contains(&it.0))?;
+        let port = published(&server).find(|it| !others.contains(it))?;
         let advice = missing_login(&server)
             .filter(|_| view == View::Revealed || !has_private_file(&server))?;
         Some(format!(
@@ -55,6 +63,24 @@ pub fn check(file: &Yaml, settings: &Settings, others: &[u16], view: View) -> Ve
         .filter(|_| !settings.risks.contains(&Risk::OpenDatabase))
         .filter_map(fault)
         .collect()
+}
+
+/// The server's own ports, and the one that leads to it from a service whose network it shares.
+fn published(server: &Server<'_>) -> impl Iterator<Item = u16> {
+    let pairs = |service: &Yaml| {
+        let items = service.get("ports").items().iter();
+        Vec::from_iter(items.flat_map(|it| ports::pairs(it).unwrap_or_default()))
+    };
+    let mode = server.service().get("network_mode").text();
+    let owner = mode.and_then(|it| it.strip_prefix("service:"));
+    let mut shared = pairs(server.file.get("services").get(owner.unwrap_or_default()));
+    let chosen = server.option("port", Variables::Read);
+    // A port from a variable could be any of them.
+    if let Ok(own) = chosen.map_or(Ok(server.preset.port), |it| it.parse()) {
+        shared.retain(|it| it.1 == own);
+    }
+    let all = pairs(server.service()).into_iter().chain(shared);
+    all.map(|it| it.0)
 }
 
 /// Whether the login of a Redis may be in a configuration file that the audit cannot read.
@@ -88,13 +114,33 @@ fn missing_login(server: &Server<'_>) -> Option<String> {
     let has_password =
         |name: &&str| is_set(server, name) || is_set(server, &format!("{name}_FILE"));
     if *server.preset == REDIS {
+        let lines = server.configs().flat_map(|it| it.1.lines());
+        let mut rules = lines.filter(|it| it.trim_start().starts_with("user "));
+        let words = [server.words(), server.words_of_variables()].concat();
+        if words.iter().any(|it| it == "nopass") || rules.any(|it| it.contains(" nopass")) {
+            return Some("Replace `nopass` with a password".to_owned());
+        }
         let has_login = redis_has_password(server)
             || server.mentions("bitnami") && BITNAMI_PASSWORDS.iter().any(has_password);
         return (!has_login)
             .then(|| "Add `--requirepass ${REDIS_PASSWORD:?}` to its command".to_owned());
     }
-    let has_login = server.preset.passwords.iter().any(has_password)
-        || *server.preset == MONGODB && has("auth");
+    if *server.preset == MONGODB {
+        if has("auth") {
+            return None;
+        }
+        // Only the image's script turns the variables into a login.
+        let entrypoint = server.service().get("entrypoint").scalars().join(" ");
+        let program = entrypoint.split_whitespace().next();
+        if program.is_some_and(|it| server.is_server(it) && !it.ends_with(".sh")) {
+            return Some("Add --auth to its command".to_owned());
+        }
+    }
+    let is_read = |name: &&&str| {
+        let mut prefixes = OWN_PREFIXES.iter();
+        prefixes.all(|(prefix, mark)| !name.starts_with(prefix) || server.mentions(mark))
+    };
+    let has_login = (server.preset.passwords.iter().filter(is_read)).any(has_password);
     (!has_login).then(|| format!("Give it a {}", server.preset.passwords[0]))
 }
 
@@ -143,14 +189,11 @@ fn trusts_network(line: &str) -> bool {
 /// Names an option whose password is written in the file: in the server's command, its settings or a config.
 pub fn public_password(server: &Server<'_>) -> Option<&'static str> {
     // A variable is private, but its default is not. A shell can also read a variable or run a command.
-    let is_public = |text: &str| match syntax::variables(text).is_empty() {
-        true => {
-            !text.is_empty()
-                && !text.starts_with("--")
-                && !text.starts_with("$$")
-                && !text.starts_with('`')
-        }
-        false => !text.starts_with("$$") && !syntax::is_reference(text),
+    let has_shell = server.arguments().is_none();
+    let is_public = |text: &str| match text {
+        _ if text.starts_with("$$") || text.starts_with('`') => !has_shell,
+        _ if syntax::variables(text).is_empty() => !text.is_empty() && !text.starts_with("--"),
+        _ => !syntax::is_reference(text),
     };
     let options = server.options(Variables::Read);
     let has_literal = |name: &&str| {
@@ -158,6 +201,11 @@ pub fn public_password(server: &Server<'_>) -> Option<&'static str> {
             .iter()
             .any(|it| is_option(&it.0, name) && is_public(&it.1))
     };
+    let in_url = options.iter().any(|(name, url)| {
+        let login = url.split_once("://").and_then(|it| it.1.rsplit_once('@'));
+        let password = login.and_then(|it| it.0.split_once(':'));
+        is_option(name, CONNINFO) && password.is_some_and(|it| is_public(it.1))
+    });
     // A rule of a Redis user adds a password with `>`.
     let words = [server.words(), server.words_of_variables()].concat();
     let rules = words
@@ -175,4 +223,5 @@ pub fn public_password(server: &Server<'_>) -> Option<&'static str> {
         .into_iter()
         .find(has_literal)
         .or(in_rule.then_some("user"))
+        .or(in_url.then_some(CONNINFO))
 }

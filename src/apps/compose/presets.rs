@@ -5,6 +5,8 @@ pub struct Preset {
     pub name: &'static str,
     /// The last parts of the images' names.
     pub images: &'static [&'static str],
+    /// Where the server listens by default.
+    pub port: u16,
     /// The server's programs.
     pub servers: &'static [&'static str],
     /// Where the images keep their data. The first that lies in a volume counts.
@@ -13,7 +15,7 @@ pub struct Preset {
     pub folder_options: &'static [&'static str],
     /// The variables through which the images set options of the server. The audit reads them, so they stay public.
     pub variables: &'static [(&'static str, Variable)],
-    /// The variables that give every image's server a login. Each also has a form that ends in `_FILE`.
+    /// The variables that give the server a login. Each also has a form that ends in `_FILE`.
     pub passwords: &'static [&'static str],
     /// Files that name a process of the previous copy, which guard has fenced.
     pub lock_files: &'static [&'static str],
@@ -53,6 +55,7 @@ pub static ALL: [&Preset; 4] = [&POSTGRES, &MYSQL, &REDIS, &MONGODB];
 
 pub static POSTGRES: Preset = Preset {
     name: "postgres",
+    port: 5432,
     images: &[
         "postgres",
         "postgresql",
@@ -106,6 +109,7 @@ pub static POSTGRES: Preset = Preset {
 
 static MYSQL: Preset = Preset {
     name: "mysql",
+    port: 3306,
     images: &["mysql", "mysql-server", "mariadb"],
     servers: &[
         "mysqld",
@@ -145,6 +149,7 @@ static MYSQL: Preset = Preset {
 
 pub static REDIS: Preset = Preset {
     name: "redis",
+    port: 6379,
     images: &["redis", "valkey"],
     // Bitnami's `run.sh` passes its arguments to the server.
     servers: &[
@@ -186,6 +191,7 @@ pub static REDIS: Preset = Preset {
 
 pub static MONGODB: Preset = Preset {
     name: "mongodb",
+    port: 27017,
     images: &[
         "mongo",
         "mongodb",

@@ -56,7 +56,8 @@ impl<'a> Server<'a> {
         let mut found = Self::all(file, settings);
         for (name, _) in file.get("services").entries() {
             let has_own_script = |it: &Self| {
-                !settings.presets.contains_key(name) && !it.is_tool() && it.seems_to_serve()
+                let seems_to_serve = !it.is_tool() && it.seems_to_serve();
+                seems_to_serve && (!settings.presets.contains_key(name) || it.is_in_command())
             };
             if found.iter().all(|it| it.name != name) {
                 let by_image = Self::by_image(file, name).filter(has_own_script);
@@ -141,6 +142,14 @@ impl<'a> Server<'a> {
             Some(first) if !first.starts_with('-') => None,
             _ => Some(words),
         }
+    }
+
+    /// The words that follow the server in a shell's script. The shell's variables are written as Docker Compose's.
+    fn arguments_in_script(&self) -> Vec<String> {
+        let words = self.words().into_iter();
+        let own = words.skip_while(|it| !self.is_server(it)).skip(1);
+        let own = own.take_while(|it| !it.starts_with(['&', '|', '>']));
+        own.map(|it| it.replace("$$", "$")).collect()
     }
 
     pub(crate) fn is_in_command(&self) -> bool {
@@ -266,7 +275,8 @@ impl<'a> Server<'a> {
                     Variable::Folder => false,
                 }
         };
-        let in_command = self.arguments().is_some_and(|it| has_unknown_option(&it));
+        let arguments = (self.arguments()).unwrap_or_else(|| self.arguments_in_script());
+        let in_command = has_unknown_option(&arguments);
         self.settings()
             .find(is_hidden)
             .map(|it| it.0)
@@ -372,12 +382,14 @@ pub(crate) fn is_launcher(word: &str) -> bool {
     LAUNCHERS.contains(&base_name(word))
 }
 
-/// Whether a word names this option. PostgreSQL reads `-cname=value` as `-c name=value`.
+/// Whether a word names this option. PostgreSQL reads `-cname=value` as `-c name=value`, and MySQL `--loose-name` as
+/// `--name`.
 pub(crate) fn is_option(word: &str, name: &str) -> bool {
     let typed = word.strip_prefix("-c").unwrap_or(word);
     typed
         .trim_start_matches('-')
         .replace('_', "-")
+        .trim_start_matches("loose-")
         .eq_ignore_ascii_case(name)
 }
 
@@ -409,9 +421,10 @@ fn unquoted(word: &str) -> String {
     word.replace(['"', '\'', ';'], "")
 }
 
-/// Each word as a name with its value, for `--name value`, `--name=value` and `name=value`.
+/// Each word as a name with its value, for `--name value`, `--name=value`, `name=value` and `--set=name=value`.
 fn command_options(words: &[String]) -> Vec<(String, String)> {
     let pairs = words.iter().enumerate().map(|(index, word)| {
+        let word = word.strip_prefix("--set=").unwrap_or(word);
         word.split_once('=')
             .unwrap_or((word, words.get(index + 1).map_or("", String::as_str)))
     });

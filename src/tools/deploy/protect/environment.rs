@@ -70,6 +70,16 @@ fn public_names(file: &Yaml, settings: &Settings, notes: &mut Notes) -> BTreeSet
     names
 }
 
+/// Refuses an item such as `- NAME: value`, which would stay in the public file.
+fn check_items(name: &str, service: &Yaml, notes: &mut Notes) {
+    let items = service.get("environment").items();
+    if items.iter().any(|it| it.text().is_none()) {
+        notes.problems.push(format!(
+            "{name}: write each item of `environment` as NAME=value, or remove the dashes"
+        ));
+    }
+}
+
 /// Reports each value in a hook's `environment`. Guard has no way to add one in private.
 fn check_hooks(name: &str, service: &Yaml, notes: &mut Notes) {
     for key in ["post_start", "pre_stop"] {
@@ -103,6 +113,7 @@ pub(super) fn refuse_values(file: &Yaml, settings: &Settings, notes: &mut Notes)
         .filter(|it| Kind::of(&it.1).is_none())
     {
         check_hooks(name, service, notes);
+        check_items(name, service, notes);
         let entries = syntax::environment(service).into_iter();
         let written = entries
             .filter(|it| is_written(it.1) && !public.contains(&(name.clone(), it.0.to_owned())));
@@ -128,6 +139,7 @@ pub(super) fn take(
     let (public, mut bytes) = (public_names(file, settings, notes), 0);
     for (name, service) in file.entry("services").entries_mut() {
         check_hooks(name, service, notes);
+        check_items(name, service, notes);
         let is_public = |variable: &str| public.contains(&(name.clone(), variable.to_owned()));
         let mut private = take_env_files(name, service, folder, values, notes);
         for variable in private.keys().filter(|it| is_public(it)) {

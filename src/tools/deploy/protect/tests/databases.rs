@@ -337,6 +337,35 @@ fn the_settings_of_a_database_are_public_and_count() {
 }
 
 #[test]
+fn no_other_spelling_hides_an_unsafe_setting() {
+    let script = "[sh, -c, 'redis-server --appendonly yes --appendfsync always $$FLAGS']";
+    let shared = "services:
+  web: {image: 'store:1', ports: ['7000:6379']}
+  db: {image: 'redis:1', network_mode: 'service:web', volumes: ['data:/data']}
+volumes: {data: null}";
+    let trusting = "ports: ['7000:5432'], environment: {POSTGRES_HOST_AUTH_METHOD: trust}";
+    #[rustfmt::skip]
+    let cases = [
+        (database("redis", "/data", "command: redis-server --requirepass $$P"), "requirepass"),
+        (database("redis", "/data", &format!("command: {script}")), "a private value"),
+        (database("postgres", POSTGRES_DATA, "environment: {POSTGRES_INITDB_ARGS: --set=fsync=off}"), "fsync"),
+        (database("postgres", POSTGRES_DATA, "command: -c primary_conninfo=postgres://a:b@c"), "conninfo"),
+        (database("postgres", POSTGRES_DATA, trusting) + "x-synod: {presets: {db: none}}", "no login"),
+        (database("mysql", "/var/lib/mysql", "command: --loose-innodb-flush-log-at-trx-commit=0"), "innodb"),
+        (database("redis", "/data", "environment: [{TOKEN: a}]"), "NAME=value"),
+        (shared.to_owned(), "no login"),
+    ];
+    for (text, cause) in cases {
+        let why = make(&text).err().map(|it| format!("{it:#}"));
+        assert!(
+            why.as_ref().is_some_and(|it| it.contains(cause)),
+            "{text}: {why:?}"
+        );
+    }
+    make(&shared.replace("7000:6379", "7000:80")).unwrap();
+}
+
+#[test]
 fn a_database_is_published_only_with_a_login() {
     write_dotenv("PASSWORD=tulip\nEMPTY=");
     let script = "command: [sh, -c, 'exec redis-server --requirepass \"$$P\"']";
@@ -355,7 +384,12 @@ fn a_database_is_published_only_with_a_login() {
         ("mysql", "/var/lib/mysql", "environment: {MYSQL_ROOT_PASSWORD: $EMPTY}", false),
         ("mysql", "/var/lib/mysql", "environment: {MYSQL_ROOT_PASSWORD: a}, command: --skip-grant-tables", false),
         ("mysql", "/var/lib/mysql", "environment: {MYSQL_ROOT_PASSWORD_FILE: /a}", true),
+        ("mysql", "/var/lib/mysql", "environment: {MARIADB_ROOT_PASSWORD: a}", false),
+        ("mariadb", "/var/lib/mysql", "environment: {MARIADB_ROOT_PASSWORD: a}", true),
+        ("redis", "/data", "command: [--requirepass, $PASSWORD, --user, guest, 'on', nopass]", false),
         ("mongo", "/data/db", "", false),
+        ("mongo", "/data/db", "environment: {MONGODB_ROOT_PASSWORD: a}", false),
+        ("mongo", "/data/db", "environment: {MONGO_INITDB_ROOT_PASSWORD: a}, entrypoint: [mongod]", false),
         ("mongo", "/data/db", "environment: {MONGO_INITDB_ROOT_PASSWORD: a}", true),
     ];
     for (image, folder, keys, has_login) in cases {
