@@ -39,11 +39,17 @@ impl<'a> Outcomes<'a> {
         }
     }
 
+    /// Whether this service has a health check, and has ended although it is no job.
+    fn has_quit(&self, container: &Container) -> bool {
+        let is_job = self.jobs.contains(&container.service);
+        container.life == Life::Completed && container.has_health_check && !is_job
+    }
+
     /// Whether this is a job that has not succeeded, or a service that does not pass its health check.
     fn is_unconfirmed(&self, container: &Container) -> bool {
         let is_job = self.jobs.contains(&container.service);
         match container.life {
-            Life::Completed => false,
+            Life::Completed => self.has_quit(container),
             Life::Running(Health::Passing) => is_job,
             Life::Running(Health::Starting | Health::Failing)
             | Life::Created
@@ -81,8 +87,11 @@ impl<'a> Outcomes<'a> {
     /// `now` stands still during a freeze.
     pub(super) fn observe(&mut self, containers: &[Container], now: Duration) -> ServiceOutcomes {
         let (mut failed, mut undecided) = (BTreeSet::new(), BTreeSet::new());
-        for container in containers.iter().filter(|it| it.life != Life::Completed) {
-            let name = &container.service;
+        for container in containers {
+            let (name, has_quit) = (&container.service, self.has_quit(container));
+            if container.life == Life::Completed && !has_quit {
+                continue;
+            }
             if container.life == Life::Created {
                 undecided.extend(self.jobs.get(name).cloned());
                 continue;
@@ -91,7 +100,7 @@ impl<'a> Outcomes<'a> {
                 disturbed_at: now,
                 faulty_since: None,
             });
-            if container.fault().is_some() {
+            if has_quit || container.fault().is_some() {
                 history.disturbed_at = now;
                 history.faulty_since.get_or_insert(now);
             }
@@ -170,6 +179,8 @@ fn a_health_check_must_pass_and_fails_with_the_service_that_it_waits_for() {
         (90, Running(Failing), Created, "checked db", "checked db"),
         (110, Running(Passing), Running(Starting), "", "checked"),
         (111, Running(Passing), Running(Passing), "", ""),
+        (120, Running(Passing), Completed, "", "checked"),
+        (150, Running(Passing), Completed, "checked", "checked"),
     ] {
         let containers =
             [("db", db), ("plain", others), ("checked", others)].map(|(name, life)| Container {
