@@ -211,6 +211,7 @@ fn protect(
             variables: None,
             previous,
             items: &json_path(options)?.with_extension("files"),
+            may_have_data: true,
             inspect,
             addresses: whole::Addresses::AsDefaults,
             clients: whole::Clients::Remote,

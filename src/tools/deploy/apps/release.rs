@@ -4,7 +4,7 @@ use super::env_file::{self, Variables};
 use super::site::Site;
 use super::versions::{Recorded, Slot};
 use crate::file::{self, App, Spec};
-use crate::journal::Folder;
+use crate::journal::{Folder, Journal};
 use crate::manifest::{self, Keys};
 use crate::protect::deployed::{self, Input};
 use crate::protect::ingress::Domains;
@@ -127,11 +127,13 @@ impl Draft {
             Some(path) => site.path(path)?,
             None => compose.with_file_name(".env"),
         };
+        let cvms = Journal::load(folder)?.cvms;
         let made = deployed::protect(&Input {
             compose: &compose,
             variables: &path,
             cluster,
             folder: &folder.path,
+            has_had_cvm: cvms.iter().any(|it| it.runs.is_some() || it.url.is_some()),
             synod_image: &spec.image,
             words: &guard_options(site, app, bucket.as_ref(), &secret)?,
             parse: site.options.parse_guard,

@@ -194,12 +194,18 @@ fn a_revert_names_the_last_snapshot_of_the_version_that_returns() {
             written_by,
         }
     }));
-    let named = |all, hash| super::upgrade::last_snapshot_of(all, hash).map(|it| it.number);
+    let mut holder = synod_api::types::CopyStatus::default();
+    (holder.snapshots, holder.compose_hash) = (snapshots, "c".to_owned());
+    let named =
+        |holder: &_, hash| super::upgrade::last_snapshot_of(holder, hash).map(|it| it.number);
     assert_eq!(
-        ["a", "b", "old"].map(|it| named(&snapshots, it)),
-        [Some(4), Some(3), Some(1)]
+        ["a", "b", "old", "c"].map(|it| named(&holder, it)),
+        [Some(4), Some(3), Some(1), None]
     );
-    assert_eq!(named(&snapshots[1..], "old"), None);
+    holder.snapshots.remove(0);
+    assert_eq!(named(&holder, "old"), None);
+    holder.services.is_snapshot_stuck = true;
+    assert_eq!(named(&holder, "a"), None);
 }
 
 #[test]

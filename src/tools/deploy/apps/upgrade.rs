@@ -33,11 +33,16 @@ fn failing(status: &CopyStatus) -> Vec<String> {
     faulty.chain(&status.services.failed).cloned().collect()
 }
 
-/// The snapshot that guard took when the version with this compose hash last made way for another.
+/// The snapshot that guard took when the version with this compose hash made way for the one that `holder` runs.
 pub(super) fn last_snapshot_of<'a>(
-    snapshots: &'a [VolumeSnapshot],
+    holder: &'a CopyStatus,
     compose_hash: &str,
 ) -> Option<&'a VolumeSnapshot> {
+    // No other version has started, so any such snapshot is from an earlier upgrade.
+    if holder.compose_hash == compose_hash || holder.services.is_snapshot_stuck {
+        return None;
+    }
+    let snapshots = &holder.snapshots;
     let authors = [
         SnapshotAuthor::Version(compose_hash.to_owned()),
         SnapshotAuthor::Unknown,
@@ -152,12 +157,9 @@ impl Application<'_> {
     async fn describe_snapshot(&self, old: &Draft) -> Result<Option<String>> {
         let (name, dir) = (&self.app.name, self.site.folder.path.display());
         let hash = self.rewritten(old)?.hash.to_string();
-        let snapshots = self
-            .holder()
-            .await
-            .map(|it| it.snapshots)
-            .unwrap_or_default();
-        Ok(last_snapshot_of(&snapshots, &hash).map(|it| {
+        let holder = self.holder().await;
+        let snapshot = holder.as_ref().and_then(|it| last_snapshot_of(it, &hash));
+        Ok(snapshot.map(|it| {
             format!(
                 "Volume snapshot {number} has the data from before the upgrade. To undo every write since {} as well, run \
                  this after the revert:\n    synod app restore {name} {number} --deployment {dir}",

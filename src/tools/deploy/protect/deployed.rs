@@ -26,6 +26,7 @@ pub(crate) struct Input<'a> {
     pub cluster: &'a Published,
     /// It has the last output, if there is one.
     pub folder: &'a Path,
+    pub has_had_cvm: bool,
     pub synod_image: &'a str,
     /// Options of guard, which include the hash of the variables' secret.
     pub words: &'a [String],
@@ -117,6 +118,7 @@ fn generate(input: &Input<'_>) -> Result<Output> {
         variables: Some(input.variables),
         previous: &previous,
         items: &folder.join(ITEMS),
+        may_have_data: input.has_had_cvm,
         inspect: &|image| known.borrow_mut().inspect(image),
         addresses: whole::Addresses::OnlyInVariables,
         clients: whole::Clients::Remote,

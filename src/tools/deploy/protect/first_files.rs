@@ -13,11 +13,14 @@ const FILE: &str = "first-files.json";
 
 /// Every protected volume that an output has had, with the files that it has started with. A volume stays here when it
 /// leaves the compose file, because its data stays too.
-pub(crate) struct FirstFiles(BTreeMap<String, Option<Item>>);
+pub(crate) struct FirstFiles<'a> {
+    folder: &'a Path,
+    volumes: BTreeMap<String, Option<Item>>,
+}
 
-impl FirstFiles {
+impl<'a> FirstFiles<'a> {
     /// Adds the volumes of an output to the record in `folder`, which also has that output's items.
-    pub(crate) fn record(folder: &Path, output: &Application) -> Result<Self> {
+    pub(crate) fn record(folder: &'a Path, output: &Application) -> Result<Self> {
         let path = folder.join(FILE);
         let damaged = || format!("{} is damaged. Delete it", path.display());
         let mut all: BTreeMap<String, Option<Item>> = match path.try_exists()? {
@@ -42,7 +45,10 @@ impl FirstFiles {
             create_private_folder(folder)?;
             write_private(&path, &serde_json::to_string(&all)?)?;
         }
-        Ok(Self(all))
+        Ok(Self {
+            folder,
+            volumes: all,
+        })
     }
 
     /// Deletes the record, because there is no earlier output.
@@ -63,7 +69,7 @@ impl FirstFiles {
         [before, now]: [&Settings; 2],
     ) -> Vec<String> {
         let (mut problems, hashes) = (Vec::new(), files.hashes().unwrap_or_default());
-        for (volume, first) in self.0 {
+        for (volume, first) in self.volumes {
             if now.import.contains(&volume) && !before.import.contains(&volume) {
                 problems.push(format!(
                     "import: the volume {volume} exists already, and only a new one is imported. Remove it from `import`, \
@@ -76,6 +82,14 @@ impl FirstFiles {
             let Some(item) = files.0.get_mut(&name).filter(|_| is_changed) else {
                 continue;
             };
+            if first.is_none() && before.files.contains_key(&name) {
+                problems.push(format!(
+                    "the files with which the volume {volume} has started are no longer in {}, so no change can be \
+                     ruled out. Bring that folder back, or mount {volume} in place of the local path",
+                    self.folder.display()
+                ));
+                continue;
+            }
             match without_changes(item, first, &mounted_parts(file, &volume)) {
                 Ok(kept) => *item = kept,
                 Err(_) if before.import.contains(&volume) => problems.push(format!(
@@ -83,8 +97,12 @@ impl FirstFiles {
                      or mount {volume} in place of the folder, and add {volume} to the top-level `volumes`"
                 )),
                 Err(path) => problems.push(format!(
-                    "the volume {volume} has its files already, so your change of ./{path} in its folder would not arrive. \
-                     If the services only read that mount, add :ro to it. Otherwise undo the change, and use `synod app cp`"
+                    "the volume {volume} has its files already, so your change of {} would not arrive. \
+                     If the services only read that mount, add :ro to it. Otherwise undo the change, and use `synod app cp`",
+                    match path.as_str() {
+                        "" | "file" => "its local file or folder".to_owned(),
+                        path => format!("./{path} in its folder"),
+                    }
                 )),
             }
         }

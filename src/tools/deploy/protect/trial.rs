@@ -69,6 +69,7 @@ pub fn run(options: &Options) -> Result<()> {
         variables: None,
         previous: &Yaml::Null,
         items: &work,
+        may_have_data: false,
         inspect: &image::docker,
         addresses: whole::Addresses::AsDefaults,
         clients: whole::Clients::Local,

@@ -43,6 +43,8 @@ pub(super) struct Plan<'a> {
     pub previous: &'a Yaml,
     /// The folder in which the caller stores the private files of each output.
     pub items: &'a Path,
+    /// False if the earlier output has certainly never run.
+    pub may_have_data: bool,
     pub inspect: Inspect<'a>,
     pub addresses: Addresses,
     pub clients: Clients,
@@ -448,11 +450,16 @@ fn keep_first_files(
     plan: &Plan<'_>,
     notes: &mut Notes,
 ) -> Result<()> {
-    let Some(before) = deployed else {
+    let Some(before) = deployed.filter(|_| plan.may_have_data) else {
         return FirstFiles::forget(plan.items);
     };
     let first = FirstFiles::record(plan.items, before)?;
-    (notes.problems).extend(first.check(file, files, [&before.settings, settings]));
+    let advice = match plan.addresses {
+        Addresses::AsDefaults => ". If the earlier output has never run, delete its two files",
+        Addresses::OnlyInVariables => "",
+    };
+    let problems = first.check(file, files, [&before.settings, settings]);
+    (notes.problems).extend(problems.into_iter().map(|it| it + advice));
     Ok(())
 }
 
