@@ -385,7 +385,7 @@ fn a_database_is_published_only_with_a_login() {
         ("mysql", "/var/lib/mysql", "environment: {MYSQL_ROOT_PASSWORD: a}, command: --skip-grant-tables", false),
         ("mysql", "/var/lib/mysql", "environment: {MYSQL_ROOT_PASSWORD_FILE: /a}", true),
         ("mysql", "/var/lib/mysql", "environment: {MARIADB_ROOT_PASSWORD: a}", false),
-        ("mariadb", "/var/lib/mysql", "environment: {MARIADB_ROOT_PASSWORD: a}", true),
+        ("mariadb", "/var/lib/mysql", "environment: {MARIADB_ROOT_PASSWORD: a}, entrypoint: [mariadbd]", true),
         ("redis", "/data", "command: [--requirepass, $PASSWORD, --user, guest, 'on', nopass]", false),
         ("mongo", "/data/db", "", false),
         ("mongo", "/data/db", "environment: {MONGODB_ROOT_PASSWORD: a}", false),

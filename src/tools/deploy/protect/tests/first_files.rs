@@ -4,7 +4,7 @@ use super::files::Project;
 use super::*;
 use std::os::unix::fs::PermissionsExt;
 
-const MOUNT: &str = "volumes: ['./data:/data']";
+const MOUNT: &str = "volumes: ['./data:/files']";
 
 fn deployed(project: &Project, text: &str) -> Yaml {
     Yaml::parse(&project.make(text).yaml).unwrap()
@@ -30,7 +30,7 @@ fn a_later_change_of_the_folder_is_refused_with_its_path() {
     let executable = PermissionsExt::from_mode(0o755);
     std::fs::set_permissions(project.path("data/run.sh"), executable).unwrap();
     assert!(refusal(&project, &previous, &text).contains(":ro"));
-    let read_only = file("volumes: ['./data:/data:ro']");
+    let read_only = file("volumes: ['./data:/files:ro']");
     project.make_after(&previous, &read_only).unwrap();
 }
 
@@ -50,9 +50,9 @@ fn deleting_a_local_file_is_no_change() {
 #[test]
 fn a_volume_exists_even_after_it_has_left_the_file() {
     let project = Project::new(&[("data/a", "1")]);
-    let both = file("volumes: ['./data:/data', './other:/other']");
+    let both = file("volumes: ['./data:/files', './other:/data']");
     let previous = deployed(&project, &both);
-    let without = project.make_after(&previous, &file("volumes: ['./other:/other']"));
+    let without = project.make_after(&previous, &file("volumes: ['./other:/data']"));
     let previous = Yaml::parse(&without.unwrap().yaml).unwrap();
     project.write("data/a", "2");
     assert!(refusal(&project, &previous, &both).contains("./a"));
