@@ -62,8 +62,12 @@ pub(crate) fn boot_log(boot: &Boot<'_>) -> Vec<Event> {
     log
 }
 
-/// The runtime events of a dstack 0.6 boot on a host without GPUs: those of [`boot_log`] and three more kinds.
-pub(crate) fn runtime_log_0_6(boot: &Boot<'_>, init_script_hashes: &[[u8; 32]]) -> Vec<Event> {
+/// The runtime events of a dstack 0.6 boot on a host without GPUs: those of [`boot_log`] and four more kinds.
+pub(crate) fn runtime_log_0_6(
+    boot: &Boot<'_>,
+    init_script_hashes: &[[u8; 32]],
+    app_epoch: Option<u32>,
+) -> Vec<Event> {
     let mut log = Vec::new();
     for event in boot_log(boot).into_iter().filter(|event| event.imr == 3) {
         let following = match event.event.as_str() {
@@ -72,6 +76,9 @@ pub(crate) fn runtime_log_0_6(boot: &Boot<'_>, init_script_hashes: &[[u8; 32]]) 
                 .map(|hash| runtime("init-script-hash", hash))
                 .chain([runtime("gpu-policy-hash", &Sha256::digest(b"{}"))])
                 .collect(),
+            "key-provider" => {
+                Vec::from_iter(app_epoch.map(|it| runtime("app-epoch", &it.to_be_bytes())))
+            }
             "storage-fs" => vec![runtime("storage-encrypted", b"1")],
             _ => Vec::new(),
         };

@@ -69,7 +69,11 @@ impl Instance {
             None => (hardware::mr_td(), events::boot_log(&boot)),
             Some(measured) => {
                 let mut log = image::firmware_log(mrtd);
-                log.extend(events::runtime_log_0_6(&boot, &measured.init_script_hashes));
+                log.extend(events::runtime_log_0_6(
+                    &boot,
+                    &measured.init_script_hashes,
+                    world.raised_app_epoch(),
+                ));
                 (image::mr_td(mrtd), log)
             }
         };

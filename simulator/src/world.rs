@@ -337,6 +337,11 @@ impl World {
         &self.key_provider_info
     }
 
+    /// The app epoch, unless it is 0. A guest then measures it, and its host pins it.
+    pub(crate) fn raised_app_epoch(&self) -> Option<u32> {
+        (self.epoch.app > 0).then_some(self.epoch.app)
+    }
+
     /// MRCONFIGID of the instance with this id, which is empty with `no_instance_id`.
     pub(crate) fn mr_config_id(&self, instance_id: &[u8]) -> [u8; 48] {
         let Some(measured) = &self.measured_0_6 else {
@@ -345,6 +350,7 @@ impl World {
         let bytes = |value: &[u8]| (!value.is_empty()).then(|| json!(hex::encode(value)));
         let scripts = measured.init_script_hashes.iter().map(hex::encode);
         let document: BTreeMap<&str, Value> = [
+            ("app_epoch", self.raised_app_epoch().map(Value::from)),
             ("app_id", bytes(&self.app_id)),
             ("compose_hash", bytes(&self.compose_hash)),
             (

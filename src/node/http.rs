@@ -12,6 +12,7 @@
 //! - `routes`: the route table, and the handlers with one file for each subject.
 //! - `server`: connections, access control and rate limits.
 
+mod app_epochs;
 mod backend;
 mod etcd_backup;
 mod etcd_node;

@@ -8,7 +8,6 @@ use super::{
     messages::{GetTlsKeyArgs, GetTlsKeyResponse},
 };
 use crate::{
-    epoch::Epoch,
     instance::Instance,
     keys::KeyProvider,
     pki::{self, CertKey, der},
@@ -33,8 +32,8 @@ const USAGE: [u64; 9] = [1, 3, 6, 1, 4, 1, 62_397, 1, 4];
 const ATTESTATION: [u64; 9] = [1, 3, 6, 1, 4, 1, 62_397, 1, 8];
 /// App information from the event log.
 const APP_INFO: [u64; 9] = [1, 3, 6, 1, 4, 1, 62_397, 1, 9];
-/// The key epochs. Certificates from before the first rotation lack it, like those of an older KMS.
-const EPOCHS: [u64; 9] = [1, 3, 6, 1, 4, 1, 62_397, 1, 10];
+/// Certificates of app epoch 0 lack it, like those of a KMS before dstack 0.6.5.
+const APP_EPOCH: [u64; 9] = [1, 3, 6, 1, 4, 1, 62_397, 1, 10];
 
 const DEFAULT_VALIDITY: Duration = Duration::from_secs(3650 * 24 * 60 * 60);
 /// 9999-12-31T23:59:59Z, the latest time that X.509 can express.
@@ -121,10 +120,8 @@ fn leaf(
         let attestation = attestation::stripped(instance, &report_data(key));
         extensions.push(octets(&ATTESTATION, &attestation));
     }
-    let epoch = instance.world.epoch;
-    if epoch != Epoch::default() {
-        let epochs = serde_json::json!({"root_epoch": epoch.root, "app_epoch": epoch.app});
-        extensions.push(octets(&EPOCHS, &attestation::message_pack(&epochs)));
+    if let Some(epoch) = instance.world.raised_app_epoch() {
+        extensions.push(octets(&APP_EPOCH, &epoch.to_be_bytes()));
     }
     params.custom_extensions = extensions;
     Ok(params)

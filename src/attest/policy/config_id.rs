@@ -23,7 +23,8 @@ const NAME: &str = "MRCONFIGID";
 const V3_DOMAIN: &[u8] = b"dstack-mr-config-v3:\0";
 /// Keys that a launch document may omit. Omitting them cannot weaken the check below version 1, which binds the compose
 /// hash alone.
-const OPTIONAL: [&str; 5] = [
+const OPTIONAL: [&str; 6] = [
+    "app_epoch",
     "app_id",
     "gpu_policy_hash",
     "init_script_hashes",
@@ -186,7 +187,10 @@ fn rebuild(launch: &Launch<'_>) -> Result<Document, &'static str> {
     let mut gpu =
         hashes("gpu-policy-hash", 1).ok_or("at most one gpu-policy-hash event, of 32 bytes")?;
     let provider_id = (!provider.id.is_empty()).then(|| text(&provider.id));
+    let epoch = launch.events.iter().find(|event| event.name == "app-epoch");
+    let epoch = epoch.and_then(|event| event.payload.as_slice().try_into().ok());
     let fields = [
+        ("app_epoch", epoch.map(|it| u32::from_be_bytes(it).into())),
         ("app_id", Some(text(identity.app_id))),
         ("compose_hash", Some(text(identity.compose_hash))),
         ("gpu_policy_hash", gpu.pop()),
@@ -312,6 +316,27 @@ mod tests {
         assert_eq!(outcome(almost_zero, "", false), Outcome::Failed);
         assert_eq!(outcome([0; 48], "", true), Outcome::Failed);
         assert_eq!(outcome([0; 48], "", false), Outcome::NotConfigured);
+    }
+
+    #[test]
+    fn version_3_may_pin_the_app_epoch() {
+        let compose = "22".repeat(32);
+        let document = format!(
+            r#"{{"app_epoch":258,"compose_hash":"{compose}","key_provider":"kms","version":3}}"#
+        );
+        let hash = Sha256::digest(format!("dstack-mr-config-v3:\0{document}"));
+        for (payload, expected) in [
+            (&[0, 0, 1, 2][..], Outcome::Passed),
+            (&[0, 0, 1, 3], Outcome::Failed),
+            (&[1, 2], Outcome::Failed),
+        ] {
+            let event = Event {
+                name: "app-epoch".to_owned(),
+                payload: payload.to_vec(),
+            };
+            let found = check(versioned(3, &hash.into()), KMS, &[event], true);
+            assert_eq!(found.outcome, expected, "{payload:?}");
+        }
     }
 
     #[test]

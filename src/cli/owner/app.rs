@@ -44,7 +44,7 @@ pub(super) fn command() -> Command {
         "Its quota, such as 64MiB or 1GiB [default: the cluster's kv-app-quota]",
     )
     .value_parser(size_bytes);
-    let help = "Refuse its certificates from before this key epoch. Once set, it must be repeated";
+    let help = "Refuse its certificates from before this app epoch. ROOT must be 0. Once set, it must be repeated";
     let epoch = flag("min-key-epoch", "ROOT.APP", help).value_parser(key_epoch);
     let help = "Its KMS, as the nodes' app-kms-roots names it. Once set, it must be repeated [default: the roots without a name]";
     let kms = flag("kms", "NAME", help);

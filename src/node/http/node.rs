@@ -74,6 +74,7 @@ pub struct NodeBackend {
     pub(crate) backups: OnceLock<Arc<Backups>>,
     pub(crate) volumes: Volumes,
     pub(crate) app_policy: OnceLock<Option<synod_net::certificate::AppPolicy>>,
+    pub(super) app_epochs: super::app_epochs::AppEpochs,
     pub(super) events: Arc<Events>,
     pub(super) etcd: OnceLock<Etcd>,
     /// The cluster's CA in PEM format.
@@ -109,6 +110,7 @@ impl NodeBackend {
             backups: OnceLock::new(),
             volumes: Volumes::default(),
             app_policy: OnceLock::new(),
+            app_epochs: Default::default(),
             events: Arc::default(),
             etcd: OnceLock::new(),
             ca: Mutex::default(),

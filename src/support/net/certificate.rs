@@ -175,11 +175,11 @@ impl Certificates {
         Some(apps.identify(chain, UnixTime::now()))
     }
 
-    /// The root epoch and the app epoch of the certificate that [`Self::holder`] has accepted as an app's. One without
-    /// readable epochs counts as the oldest. Only the leaf counts, because a client chooses which CA it sends along.
-    pub fn key_epoch(&self, session: &ServerConnection) -> (u32, u32) {
+    /// The app epoch of the certificate that [`Self::holder`] has accepted as an app's. One without a readable epoch
+    /// counts as the oldest. Only the leaf counts, because a client chooses which CA it sends along.
+    pub fn app_epoch(&self, session: &ServerConnection) -> u32 {
         let leaf = session.peer_certificates().and_then(<[_]>::first);
-        leaf.and_then(|leaf| extensions::key_epoch(leaf))
+        leaf.and_then(|leaf| extensions::app_epoch(leaf))
             .unwrap_or_default()
     }
 

@@ -305,17 +305,8 @@ async fn the_log_a_backup_and_guarded_directories_survive_a_new_root() -> Result
     cluster.rotate().await?;
     assert_eq!(cluster.world.add(1).await?, 3);
     cluster.save_backup(3, "1.0").await?;
-    // The old certificate works until the owner withdraws it. A later decision cannot omit the minimum.
+    // These nodes still list the old root.
     plain.run(APPEND).await?.with(0);
-    let admit = format!(
-        "app admit {APP} --node 127.0.0.1:{}",
-        cluster.world.node(1).http
-    );
-    cluster
-        .synod(&format!("{admit} --min-key-epoch 1.0"), 0, "epoch 1.0")
-        .await?;
-    cluster.synod(&admit, 1, "--min-key-epoch").await?;
-    plain.run(APPEND).await?.with(125).saying("key rotation");
 
     let plain = cluster.guarded("plain", "app-1")?;
     let stale = Instance {

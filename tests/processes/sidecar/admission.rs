@@ -43,6 +43,11 @@ pub async fn only_the_owner_admits(up: &Up, sidecar: &Sidecar) -> Result<()> {
         assert!(refusal.to_string().contains(reason), "{refusal}");
     }
     sidecar.wait_for(403).await?;
+    for (minimum, reason) in [("1.0", "root epoch"), ("0.1", "has app epoch 0")] {
+        let words = format!("admit --min-key-epoch {minimum}");
+        let refusal = decide(up, OWNER, &words).await.expect_err(reason);
+        assert!(refusal.to_string().contains(reason), "{refusal}");
+    }
     decide(up, OWNER, "admit --quota 1").await?;
     sidecar.wait_for(200).await
 }

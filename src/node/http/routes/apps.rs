@@ -93,6 +93,9 @@ pub(super) async fn decide(
             "This application has a minimum key epoch. Pass --min-key-epoch to keep or change it.",
         ));
     }
+    if let Some(min) = admission.min_key_epoch.filter(|_| admission.is_admitted) {
+        (node.app_epochs.check_minimum(app, min)).map_err(|why| refused(&why))?;
+    }
     check_kms(&node, &admission, last.as_ref())?;
     if !admission.follows(last.as_ref()) {
         return Err(refused(synod_kv::Error::DecisionOutOfOrder.message()));

@@ -13,7 +13,7 @@ const QUOTE: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.6.1.4.1.62397.
 const EVENT_LOG: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.6.1.4.1.62397.1.2");
 const APP_ID: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.6.1.4.1.62397.1.3");
 const EVIDENCE: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.6.1.4.1.62397.1.8");
-const EPOCHS: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.6.1.4.1.62397.1.10");
+const APP_EPOCH: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.6.1.4.1.62397.1.10");
 
 /// The evidence in an RA-TLS certificate.
 #[derive(Debug)]
@@ -101,9 +101,11 @@ pub(super) fn app_id(der: &[u8]) -> Option<Address> {
     content(der, APP_ID)?.try_into().ok().map(Address)
 }
 
-/// The root epoch and the app epoch in which the KMS issued a certificate.
-pub(super) fn key_epoch(der: &[u8]) -> Option<(u32, u32)> {
-    decode_epochs(&content(der, EPOCHS)?)
+/// The app epoch in which the KMS issued a certificate. No certificate shows the root epoch.
+pub(super) fn app_epoch(der: &[u8]) -> Option<u32> {
+    Some(u32::from_be_bytes(
+        content(der, APP_EPOCH)?.try_into().ok()?,
+    ))
 }
 
 /// `None` unless the extension appears exactly once.
@@ -118,54 +120,4 @@ fn content(der: &[u8], id: ObjectIdentifier) -> Option<Vec<u8>> {
             .as_bytes()
             .to_vec(),
     )
-}
-
-/// Decodes a MessagePack fixmap from fixstr to unsigned integers.
-fn decode_epochs(mut bytes: &[u8]) -> Option<(u32, u32)> {
-    let mut take = |len: u8| bytes.split_off(..usize::from(len));
-    let (mut root, mut app) = (None, None);
-    for _ in 0..take(1)?[0].checked_sub(0x80).filter(|len| *len < 16)? {
-        let len = take(1)?[0].checked_sub(0xa0).filter(|len| *len < 32)?;
-        let name = take(len)?;
-        let digits = match take(1)? {
-            small @ [0..=0x7f] => small,
-            [marker @ 0xcc..=0xce] => take(1 << (marker - 0xcc))?,
-            _ => return None,
-        };
-        let number = digits
-            .iter()
-            .fold(0, |sum, byte| sum << 8 | u32::from(*byte));
-        match name {
-            b"root_epoch" => root = Some(number),
-            b"app_epoch" => app = Some(number),
-            _ => {}
-        }
-    }
-    root.zip(app)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn epochs_decode_in_any_order_and_width() {
-        for (bytes, epochs) in [
-            (
-                &b"\x82\xaaroot_epoch\x01\xa9app_epoch\xcc\x80"[..],
-                (1, 128),
-            ),
-            (
-                b"\x82\xa9app_epoch\xcd\x01\x00\xaaroot_epoch\xce\xff\xff\xff\xff",
-                (u32::MAX, 256),
-            ),
-        ] {
-            assert_eq!(decode_epochs(bytes), Some(epochs));
-            assert!((0..bytes.len()).all(|len| decode_epochs(&bytes[..len]).is_none()));
-        }
-        assert_eq!(
-            decode_epochs(b"\x82\xaaroot_epoch\x01\xa9app_epoch\xff"),
-            None
-        );
-    }
 }

@@ -28,8 +28,8 @@ pub(in crate::http::server) struct AppAccess {
     policy: Arc<AppPolicy>,
     /// The KMS root of its certificate.
     root: Hash,
-    /// The root epoch and the app epoch of its certificate.
-    key_epoch: (u32, u32),
+    /// The app epoch of its certificate.
+    app_epoch: u32,
     /// `None` if the server has another backend.
     node: Option<Arc<NodeBackend>>,
 }
@@ -45,11 +45,15 @@ impl AppAccess {
         let (policy, root) = certificates
             .app_root(session)
             .expect("an app's chain ends in a listed root");
+        let app_epoch = certificates.app_epoch(session);
+        if let Some(node) = &node {
+            node.app_epochs.record(app, app_epoch);
+        }
         Self {
             app,
             policy,
             root,
-            key_epoch: certificates.key_epoch(session),
+            app_epoch,
             node,
         }
     }
@@ -64,7 +68,9 @@ impl AppAccess {
         let decided = log.and_then(|log| {
             log.handle::<Namespaces>().read_local(|all| {
                 let admission = all.admission(self.app)?;
-                Some(admission.admits(self.key_epoch) && self.is_from(admission.kms.as_deref()))
+                Some(
+                    admission.admits((0, self.app_epoch)) && self.is_from(admission.kms.as_deref()),
+                )
             })
         });
         decided.unwrap_or_else(|| self.policy.allows(self.app) && self.is_from(None))
