@@ -89,7 +89,7 @@ pub fn run(options: &Options<'_>) -> anyhow::Result<()> {
         options.disclosed.is_empty(),
         "--disclosed is for the file of a whole application. Remove it"
     );
-    let measured = app_compose(name, kms, &text).with_context(shown)?;
+    let measured = unless_reordered(app_compose(name, kms, &text).with_context(shown)?, &path);
     for warning in docker::check_startup(&text).with_context(shown)? {
         writeln!(std::io::stderr(), "warning: docker_compose_file: {warning}")?;
     }
@@ -332,6 +332,13 @@ fn kms_id(typed: &str) -> anyhow::Result<String> {
     }
 }
 
+/// Keeps the bytes of an existing file that has the same content, because any others would be an upgrade.
+pub fn unless_reordered(new: String, path: &Path) -> String {
+    let content = |text: &str| serde_json::from_str::<serde_json::Value>(text).ok();
+    let old = std::fs::read_to_string(path).ok();
+    old.filter(|it| content(it) == content(&new)).unwrap_or(new)
+}
+
 /// The exact bytes.
 pub fn app_compose(name: &str, kms: Option<&str>, text: &str) -> anyhow::Result<String> {
     // The log shows which wallet to adopt, and never holds a secret.
@@ -388,5 +395,7 @@ fn manifest(
     if let Some(id) = kms {
         measured["key_provider_id"] = kms_id(id)?.into();
     }
+    // dstack's SDKs compute the hash over sorted keys.
+    measured.sort_all_objects();
     Ok(measured)
 }

@@ -99,6 +99,7 @@ pub fn run(options: &Options) -> Result<()> {
     let previous = previous_output(&input, &json, &yaml)?;
     keys::carry_over(options)?;
     let mut made = protect(options, &text, &previous, &image::docker)?;
+    made.json = compose::unless_reordered(made.json, &json);
     if let Some(whole) = &made.whole {
         made.warnings.extend(platform::check_with_engine(
             &whole.application,
