@@ -16,6 +16,8 @@ use synod_compose::{Application, Yaml};
 pub(crate) type Domains = BTreeMap<u16, Vec<String>>;
 
 const IMAGE: &str = "dstack-ingress";
+/// The first version that serves a stored certificate before it renews anything.
+const VERSION_MIN: (u32, u32) = (2, 8);
 /// It has the certificates, and the account that the domain's CAA record names.
 const CERTIFICATES: &str = "/etc/letsencrypt";
 /// No DNS provider has a name with this ending (RFC 6761).
@@ -40,6 +42,12 @@ pub(super) fn check(
             refuse(
                 "tls-alpn-01 ties the domain to one copy, so a failover would cut it off. Remove CHALLENGE_TYPE, and \
                  give it the token of your DNS provider (docs/applications/address.md)",
+            );
+        }
+        if version(service).is_some_and(|it| it < VERSION_MIN) {
+            refuse(
+                "before version 2.8 it does not listen until your DNS provider answers, so an expired token would end \
+                 the site at the next failover. Use version 2.9",
             );
         }
         if !keeps_certificates(application, service) {
@@ -77,6 +85,17 @@ fn is_ingress(service: &Yaml) -> bool {
     let image = service.get("image").text().unwrap_or_default();
     let last = image.rsplit('/').next().unwrap_or_default();
     last.split([':', '@']).next() == Some(IMAGE)
+}
+
+/// `None` if the image's tag is no version.
+fn version(service: &Yaml) -> Option<(u32, u32)> {
+    let name = service.get("image").text()?.split('@').next()?;
+    let mut numbers = name
+        .rsplit_once(':')?
+        .1
+        .trim_start_matches('v')
+        .split(['.', '-']);
+    Some((numbers.next()?.parse().ok()?, numbers.next()?.parse().ok()?))
 }
 
 /// The value that the service gets, as far as this machine knows it.

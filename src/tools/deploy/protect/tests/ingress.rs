@@ -6,7 +6,7 @@ use super::whole::inner;
 const APPLICATION: &str = "
 services:
   front:
-    image: ghcr.io/dstack-tee/dstack-ingress:2.6
+    image: ghcr.io/dstack-tee/dstack-ingress:2.9
     restart: unless-stopped
     ports: ['443:443']
     environment:
@@ -54,6 +54,7 @@ fn an_ingress_whose_domain_would_break_is_refused() {
         ("restart: unless-stopped", "env_file: front.env", "one copy"),
         (":/etc/letsencrypt", ":/other", "new certificate"),
         ("services:", local, "new certificate"),
+        ("ingress:2.9", "ingress:2.7", "Use version 2.9"),
         ("443:443", "8443:443", "443:443"),
         ("SET_CAA=true", "PORT=8443", "8443:8443"),
         ("services:", "x-synod: {tls: [443]}\nservices:", "`tls`"),
