@@ -20,6 +20,13 @@ pub(super) fn check(spec: &Spec, facts: &Facts, rotates: bool, is_rolling: bool)
         !(rotates && spec.provider == Kind::Phala && has_cvms),
         PHALA_CANNOT_ROTATE
     );
+    let opens_old_disks = (spec.os_image.split('-')).any(|it| ["0.6.5", "0.6.6"].contains(&it));
+    let reboots = count(facts, |it| it.exists && !it.is_current) > 0;
+    ensure!(
+        !(rotates && spec.provider == Kind::Dstack && reboots) || opens_old_disks,
+        "the KMS has new keys, and a guest of dstack 0.6.7 or later does not boot on a disk from before them. Restart \
+         no node. Save a backup, and copy the data to a new cluster (docs/cluster/rotation.md)"
+    );
     ensure!(
         !(rotates && is_rolling),
         "the KMS has new keys. Moving to them stops the cluster until all nodes have restarted. Read \

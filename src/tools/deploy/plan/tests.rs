@@ -223,6 +223,17 @@ fn a_rotation_needs_consent_and_accepts_the_root_once() {
     }
 }
 
+#[test]
+fn no_rotation_reboots_a_guest_that_would_refuse_its_disk() {
+    let (mut spec, mut facts) = upgrading();
+    (spec.provider, facts.root) = (file::Kind::Dstack, Root::Unknown);
+    for (image, is_refused) in [("dstack-0.6.6", false), ("dstack-0.6.60", true)] {
+        spec.os_image = image.to_owned();
+        let planned = plan(&spec, &facts, Restarts::AllAtOnce);
+        assert_eq!(planned.is_err(), is_refused, "{image}");
+    }
+}
+
 fn refusal(spec: &Spec, facts: &Facts, restarts: Restarts) -> String {
     plan(spec, facts, restarts).unwrap_err().to_string()
 }
