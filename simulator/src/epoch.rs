@@ -27,6 +27,14 @@ impl Epoch {
         }
     }
 
+    /// Signs the Keccak-256 hash of these parts with the KMS root of the world that has this seed.
+    pub fn sign_as_kms(self, seed: &[u8; 32], parts: &[&[u8]]) -> [u8; 65] {
+        keys::sign(
+            &keys::secp256k1_from_seed(&self.kms_seed(seed), "kms-root"),
+            parts,
+        )
+    }
+
     /// The app root key, and the KMS's signature over it.
     pub(crate) fn app_keys(
         self,

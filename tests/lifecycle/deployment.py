@@ -140,7 +140,9 @@ class Deployment:
         """It stays down until the next deployment."""
         folder, pid = self.folder(node), self.pid(node)
         os.kill(pid, signal.SIGSTOP)
-        run("env", f"--chdir={FILES}", self.program, "deploy", "simulated-vmm", "stop", folder.name)
+        stopped = json.loads((folder / "vm.json").read_text()) | {"is_started": False}
+        (folder / "stopped.json").write_text(json.dumps(stopped))
+        (folder / "stopped.json").rename(folder / "vm.json")
         os.kill(pid, signal.SIGKILL)
         until("the VM to stop", lambda: not json.loads((folder / "guest.json").read_text())["is_running"])
 

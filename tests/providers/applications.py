@@ -15,8 +15,9 @@ from unittest.mock import patch
 
 import gateway
 import journeys
+import registry
 from agent import phala_world
-from cli import Fault
+from faults import Fault
 from guest import Cvm
 from harness import seaweedfs
 from harness.application import NOTES, ask_notes
@@ -131,8 +132,16 @@ def application_mistakes(site: Site) -> None:
     Path("empty.env").touch()
     Path("bucket.key").write_text("id:secret")
     Path("privileged.yaml").write_text(NOTES.replace("    ports:", "    privileged: true\n    ports:"))
+    Path("private.yaml").write_text(NOTES.replace(f"notes:1@sha256:{'e' * 64}", f"registry.test/n@{registry.PRIVATE}"))
+    user, password = registry.LOGIN.split(":")
+    login = f"GREETING=a\nDSTACK_DOCKER_USERNAME={user}\nDSTACK_DOCKER_PASSWORD={password}\n"
+    Path("hub.env").write_text(login)
+    Path("login.env").write_text(f"{login}DSTACK_DOCKER_REGISTRY=https://registry.test/\n")
+    site.applications["notes"] = table | {"compose": "private.yaml", "variables": "login.env"}
+    site.deploy("--plan")
     bucket = {"bucket": f"https://rpc1.test:{gateway.BUCKET_PORT}/b", "bucket-credentials": "file:bucket.key"}
     for word, edit in [
+        ("another login", {"compose": "private.yaml", "variables": "hub.env"}),
         ("missing.yaml", {"compose": "missing.yaml"}),
         ("privileged", {"compose": "privileged.yaml"}),
         ("GREETING", {"variables": "empty.env"}),

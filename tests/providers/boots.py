@@ -7,10 +7,6 @@ from harness.tools import OWNER_KEY, SYNOD, run, until
 from rehearsal import Site
 
 
-def _order(site: Site) -> str | None:
-    return next((it for it in (site.folder / "calls.log").read_text().splitlines() if " deploy " in it), None)
-
-
 def guest_rules(site: Site) -> None:
     """The other tests prove little unless the stand-in guest does refuse."""
     # A second KMS that does not answer is only a warning.
@@ -19,7 +15,7 @@ def guest_rules(site: Site) -> None:
     site.run("--yes", kill_if=lambda: bool(site.fleet.cvms))
     cvm = site.fleet.cvms[0]
     assert cvm.config.gateway_urls == urls and "kms.test:9101 does not answer" in site.output()
-    assert "--kms-url https://kms.test:9101" in until("the order's log", lambda: _order(site))
+    assert site.vmm.requests["CreateVm"]["kms_urls"] == site.keys["kms-url"]
     assert site.fleet.refusal(cvm.host, cvm.config) is None
     assert site.fleet.refusal(site.fleet.hosts[4], cvm.config) == "Device not allowed"
     for keys, word in [

@@ -1,4 +1,4 @@
-"""What both stand-in CLIs share: a call, its arguments, and the server behind shim.py."""
+"""What a stand-in for a CLI needs: a call, its arguments, and the server behind shim.py."""
 
 import argparse
 import json
@@ -8,15 +8,14 @@ import socket
 import sys
 import threading
 import traceback
-from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from abc import abstractmethod
+from contextlib import suppress
 from dataclasses import dataclass
-from enum import Enum
 from pathlib import Path
-from typing import ClassVar, NoReturn
+from typing import NoReturn
 
-from guest import Fleet, Host
+from faults import ConnectionLost, Provider
+from guest import Fleet
 from harness.tools import Json
 from programs import HERE
 
@@ -26,11 +25,6 @@ class Exit(Exception):
 
     def __init__(self, text: str, code: int = 1) -> None:
         self.text, self.code = text, code
-
-
-class Fault(Enum):
-    REQUEST_LOST = "before"
-    ANSWER_LOST = "after"
 
 
 @dataclass
@@ -70,56 +64,27 @@ def parse(usage: str, words: list[str]) -> argparse.Namespace:
     return parser.parse_args(words)
 
 
-class Cli(ABC):
+class Cli(Provider):
     program: str
-    connection_errors: ClassVar[dict[Fault, str]]
 
-    def __init__(self, fleet: Fleet) -> None:
-        self.fleet = fleet
-        self.is_outdated = False
-        # Tests replace this. It gets the name of each request that the CLI sends.
-        self.fault: Callable[[str], Fault | None] = lambda request: None
-        # Anything here fails the test: a leaked secret, or a crash of the stand-in.
-        self.violations: list[str] = []
+    def __init__(self, fleet: Fleet, folder: Path) -> None:
+        super().__init__(fleet, folder)
+        shim = shlex.join([sys.executable, "-IS", str(HERE / "shim.py")])
+        (folder / "bin" / self.program).write_text(f'#!/bin/sh\nexec {shim} "$@"\n')
+        (folder / "bin" / self.program).chmod(0o755)
+        server = socket.create_server("/run/cli.sock", family=socket.AF_UNIX)
+        threading.Thread(target=self._serve, args=[server], daemon=True).start()
 
     @abstractmethod
     def handle(self, call: Call) -> None: ...
 
-    @abstractmethod
-    def node_table(self, host: Host) -> Json:
-        """The keys of `[node.N]` that depend on the provider."""
-
-    @contextmanager
-    def request(self, name: str) -> Iterator[None]:
-        """Surrounds the effect of one request to a server."""
-        fault = self.fault(name)
-        if fault is Fault.REQUEST_LOST:
-            raise Exit(self.connection_errors[fault])
-        yield
-        if fault is Fault.ANSWER_LOST:
-            raise Exit(self.connection_errors[fault])
-
-    def source(self) -> str:
-        """The program on the PATH."""
-        shim = shlex.join([sys.executable, "-IS", str(HERE / "shim.py")])
-        return f'#!/bin/sh\nexec {shim} "$@"\n'
-
-    def install(self, programs: Path) -> None:
-        (programs / self.program).write_text(self.source())
-        (programs / self.program).chmod(0o755)
-
-    def listen(self, log: Path) -> None:
-        server = socket.create_server("/run/cli.sock", family=socket.AF_UNIX)
-        threading.Thread(target=self._serve, args=[server, log], daemon=True).start()
-
-    def _serve(self, server: socket.socket, log: Path) -> None:
+    def _serve(self, server: socket.socket) -> None:
         while True:
             with server.accept()[0] as client, client.makefile("rb") as stream, suppress(ConnectionError, EOFError):
                 words, folder, environment = marshal.loads(stream.read())
                 call = Call(words, Path(folder), environment)
                 end = self._answer(call)
-                with log.open("a") as file:
-                    print(shlex.join(words), "->", end.code, *end.text.splitlines()[-1:], file=file)
+                self.log(f"{shlex.join(words)} -> {end.code} {end.text.splitlines()[-1:]}")
                 client.sendall(marshal.dumps((end.code, call.stdout, end.text and end.text + "\n")))
 
     def _answer(self, call: Call) -> Exit:
@@ -127,6 +92,9 @@ class Cli(ABC):
             self.handle(call)
         except Exit as end:
             return end
+        except ConnectionLost:
+            # The message does not tell whether the service got the request.
+            return Exit("Error: <no response> fetch failed")
         except Exception:  # noqa: BLE001 (the test reports it)
             self.violations.append(traceback.format_exc())
             return Exit(self.violations[-1])

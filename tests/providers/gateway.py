@@ -12,6 +12,7 @@ from pathlib import Path
 
 import chain
 import network
+import registry
 
 RPC_HOSTS = ["rpc1.test", "rpc2.test", "rpc3.test"]
 RPC_PORT = 8546
@@ -80,6 +81,8 @@ class Gateway:
             name = re.fullmatch(r"([0-9a-f]{40})-(\d+)s\.(.+)", server_name(hello))
             if name and (addresses := self._guests.get((name[1], name[3]))):
                 await relay(reader, writer, [(it, int(name[2])) for it in addresses], header + hello)
+            elif server_name(hello) in registry.HOSTS:
+                await relay(reader, writer, [(network.ADDRESS, registry.PORT)], header + hello)
             elif server_name(hello) in self._logs:
                 await relay(reader, writer, [("127.0.0.1", LOG_PORT)], header + hello)
 

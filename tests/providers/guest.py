@@ -15,7 +15,7 @@ from harness.tools import run
 from kms import Kms
 from programs import sha256
 
-OS_IMAGE = "dstack-0.6.6"
+OS_IMAGE = "dstack-0.6.9"
 # The fields of `Requirements` in dstack-types, which denies all others.
 REQUIREMENTS = {
     "ephemeral_data_disk",
@@ -36,8 +36,6 @@ class Host:
     images: list[str] = field(default_factory=lambda: [OS_IMAGE])
     tcb_status: str = "UpToDate"
     is_down: bool = False
-    # The app id that it reports for a CVM when the CLI is about to encrypt variables.
-    claimed_app: str | None = None
     # A hosts file that its guests get in place of the site's.
     names: Path | None = None
     clock_offset_s: int = 0

@@ -45,7 +45,7 @@ class Reader(guide.Reader):
     def run(self, command: str) -> str:
         output = super().run(command)
         assert not self.site.fleet.refused_boots, self.site.fleet.refused_boots
-        assert not self.site.cli.violations, self.site.cli.violations
+        assert not self.site.stand_in.violations, self.site.stand_in.violations
         return output
 
     def save_file(self) -> None:

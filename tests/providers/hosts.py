@@ -161,15 +161,14 @@ def replayed_variables(site: Site) -> None:
 
 
 def another_app_id(site: Site) -> None:
-    """For an update, vmm-cli.py would encrypt the variables for whichever application the host names."""
+    """Whoever answers for the KMS passes on the genuine key of an application that the host controls."""
     site.deploy()
     other = "77" * 20
     site.chain.send(site.kms.contract, "registerApp(address)", f"0x{other}")
     site.chain.finalize()
-    for host in site.fleet.hosts.values():
-        host.claimed_app = other
+    site.kms.answers_for = other
     site.keys["image"] = NEW_IMAGE
-    assert "another app id" in site.deploy(code=1)
+    assert "has not signed its key" in site.deploy(code=1)
     assert [it.boots for it in site.fleet.cvms] == [1, 1, 1]
 
 

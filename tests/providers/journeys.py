@@ -5,19 +5,18 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 
-from cli import Fault
+from faults import Fault
 from harness.tools import OWNER, Json
 from rehearsal import Site
 
 NEW_IMAGE = f"registry.test/synod@sha256:{'b' * 64}"
 RUNS_MAX = 40
 WRITES = {
-    "dstack": {"CreateVm", "UpgradeApp", "ShutdownVm", "ResizeVm", "StartVm", "RemoveVm"},
+    "dstack": {"CreateVm", "UpdateVm", "ShutdownVm", "StartVm", "RemoveVm"},
     "phala": {
         "POST /cvms",
         "POST /apps/ID/instances",
         "PATCH /cvms/ID",
-        "POST /cvms/ID/commit-update",
         "DELETE /cvms/ID",
     },
 }
@@ -49,6 +48,22 @@ def journey(site: Site) -> None:
     for _ in changes(site):
         site.deploy()
     assert [it.boots for it in site.fleet.cvms] == [2, 2, 1]
+
+
+def oldest_guests(site: Site) -> None:
+    site.use_image("dstack-0.6.5")
+    journey(site)
+
+
+def one_cvm(site: Site) -> None:
+    """The owner reads a CVM's boot log, and restarts it."""
+    site.deploy()
+    assert "Boot 1 of synod-2" in site.deploy("--boot-log=synod-2")
+    site.deploy("--restart=synod-2")
+    site.deploy()
+    assert [it.boots for it in site.fleet.cvms] == [1, 2, 1]
+    site.refuses("synod-9", "--restart=synod-9")
+    site.check_cluster()
 
 
 def lagging_finality(site: Site) -> None:
@@ -102,7 +117,7 @@ class FailEachOnce:
 def with_faults(site: Site, fault: Fault, edits: Iterator[str]) -> None:
     failed = set()
     for _ in edits:
-        site.cli.fault = faults = FailEachOnce(site, fault)
+        site.stand_in.fault = faults = FailEachOnce(site, fault)
         injected = 0
         while site.run("--yes") != 0:
             assert len(faults.failed) > injected, "a repeat failed without a new fault"

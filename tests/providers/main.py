@@ -36,6 +36,8 @@ TABLE: list[tuple[Callable[[Site], None], list[str], dict[str, int]]] = [
     (refusals.early_faults, BOTH, {"chain_id": 8453}),
     (boots.guest_rules, ["dstack"], {}),
     (journeys.journey, BOTH, {}),
+    (journeys.oldest_guests, ["dstack"], {}),
+    (journeys.one_cvm, BOTH, {}),
     (journeys.lost_requests, BOTH, {}),
     (journeys.lost_answers, BOTH, {}),
     (journeys.kills, BOTH, {}),

@@ -1,13 +1,31 @@
 """The site's network: one bridge, a namespace for each guest, and a hosts file in place of DNS."""
 
+import json
 import os
 import ssl
+import threading
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from email.message import Message
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
-from harness.tools import run
+from harness.tools import Json, run
 
 ADDRESS = "10.0.0.1"
 HOSTS = Path("/run/hosts")
+
+
+@dataclass
+class Request:
+    path: str
+    headers: Message
+    body: bytes
+    reply_headers: dict[str, str] = field(default_factory=dict)
+
+
+# A status with text or JSON. `None` closes the connection without an answer.
+Answer = tuple[int, str | Json | None] | None
 
 
 def set_up() -> None:
@@ -48,6 +66,30 @@ def server_tls(hosts: list[str], root: Path) -> ssl.SSLContext:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(leaf, key)
     return context
+
+
+def serve(port: int, tls: ssl.SSLContext, answer_to: Callable[[Request], Answer]) -> None:
+    class Handler(BaseHTTPRequestHandler):
+        def do_POST(self) -> None:
+            body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
+            request = Request(self.path, self.headers, body)
+            if answer := answer_to(request):
+                status, value = answer
+                body = (value if isinstance(value, str) else json.dumps(value)).encode()
+                self.send_response(status)
+                for name, text in (request.reply_headers | {"Content-Length": str(len(body))}).items():
+                    self.send_header(name, text)
+                self.end_headers()
+                self.wfile.write(body)
+
+        do_GET = do_POST
+
+        def log_message(self, format: str, *args: object) -> None:
+            pass
+
+    server = ThreadingHTTPServer((ADDRESS, port), Handler)
+    server.socket = tls.wrap_socket(server.socket, server_side=True)
+    threading.Thread(target=server.serve_forever, daemon=True).start()
 
 
 def _ip(*commands: str) -> None:

@@ -1,11 +1,12 @@
-"""Stands in for Phala Cloud's CLI 1.2, after cli/src/commands/ of Phala-Network/phala-cloud."""
+"""Stands in for Phala Cloud's CLI 1.4.1, after cli/src/commands/ of Phala-Network/phala-cloud."""
 
 import json
 import re
 from argparse import Namespace
+from pathlib import Path
 from urllib.parse import parse_qsl
 
-from cli import Call, Cli, Exit, Fault, parse
+from cli import Call, Cli, Exit, parse
 from guest import Fleet, Host
 from harness.tools import Json
 from phala_cloud import Cloud, Refusal, node_name
@@ -13,10 +14,10 @@ from phala_cloud import Cloud, Refusal, node_name
 API_KEY = "phak_rehearsal"
 DEPLOY = (
     "--cvm-id= -n|--name= -c|--compose= -t|--instance-type= --disk-size= --image= -e|--env= --kms= --kms-contract= "
-    "--custom-app-id= --nonce= --no-dev-os --prepare-only --commit --token= --compose-hash= --transaction-hash= --json"
+    "--custom-app-id= --nonce= --no-dev-os --prepare-only --commit --token= --compose-hash= --transaction-hash= --json "
+    "--app-compose= --node= --init-script+ --no-pre-launch-script"
 )
-DEPLOY_SINCE_1_2 = "--app-compose= --node= --init-script+ --no-pre-launch-script"
-CREATE_ONLY = "name node custom_app_id nonce no_dev_os kms kms_contract app_compose"
+CREATE_ONLY = "name node custom_app_id nonce kms kms_contract app_compose"
 
 
 def _forbid(args: Namespace, names: str, reason: str) -> None:
@@ -25,7 +26,7 @@ def _forbid(args: Namespace, names: str, reason: str) -> None:
 
 
 def _variables(call: Call, name: str | None) -> dict[str, str]:
-    """Unlike vmm-cli.py, `phala deploy` removes quotes and comments."""
+    """`phala deploy` removes quotes and comments."""
 
     def unquoted(text: str) -> str:
         quoted = re.fullmatch(r"""(['"`])(.*)\1""", text)
@@ -43,39 +44,38 @@ def _machine(args: Namespace) -> Json:
 
 
 class Phala(Cli):
-    """With `is_outdated`, it has the options of version 1.1.18."""
-
     program = "phala"
-    # The message does not tell whether the service got the request.
-    connection_errors = dict.fromkeys(Fault, "Error: <no response> fetch failed")
+    version = "1.4.1"
 
-    def __init__(self, fleet: Fleet) -> None:
-        super().__init__(fleet)
+    def __init__(self, fleet: Fleet, folder: Path) -> None:
+        super().__init__(fleet, folder)
         self.cloud = Cloud(fleet)
 
     def node_table(self, host: Host) -> Json:
         return {"host": node_name(host)}
 
     def handle(self, call: Call) -> None:
-        usage = DEPLOY if self.is_outdated else f"{DEPLOY} {DEPLOY_SINCE_1_2}"
-        if "--help" in call.words:
-            return call.print("\n  ".join(["Usage: phala deploy [options]", *re.findall(r"--[a-z-]+", usage)]))
+        if call.words == ["--version"]:
+            return call.print(f"v{self.version}+20466ab")
         if "PRIVATE_KEY" in call.environment:
             self.violations.append("phala got a key, with which it sends transactions of its own")
         if call.environment.get("PHALA_CLOUD_API_KEY") != API_KEY:
             raise Exit('Error: Not authenticated. Run "phala login" first.')
         try:
-            self._dispatch(call, usage)
+            self._dispatch(call)
         except Refusal as why:
             raise Exit(f"Message: {why.detail}\nHTTP: {why.status}") from why
 
-    def _dispatch(self, call: Call, deploy_usage: str) -> None:
+    def _dispatch(self, call: Call) -> None:
         match call.words:
             case ["api", *rest]:
                 return self._api(call, parse("endpoint -X|--method= -H|--header+ -d|--data= --input=", rest))
             case ["deploy", *rest]:
-                args = parse(deploy_usage, rest)
+                args = parse(DEPLOY, rest)
                 result = self._update(call, args) if args.cvm_id else self._create(call, args)
+            case ["logs", *rest]:
+                cvm = self.cloud.find(parse("--serial --cvm-id! -n|--tail=", rest).cvm_id)
+                return call.print(f"Boot {cvm.boots} of {cvm.name}\n{cvm.boot_error}")
             case ["instances", "add", *rest]:
                 args = parse("--app-id! --name! --node! --compose-hash= -e|--env-file= --json", rest)
                 result = self._add_instance(call, args)
@@ -100,21 +100,21 @@ class Phala(Cli):
         call.print(answer)
 
     def _create(self, call: Call, args: Namespace) -> Json:
-        if not getattr(args, "app_compose", None):
+        if not args.app_compose:
             raise Exit("The stand-in creates a CVM only with --app-compose.")
         _forbid(args, "compose no_pre_launch_script", "cannot be used with --app-compose")
         body = _machine(args) | {
             "name": args.name,
             "node": args.node,
             "compose_file_raw": call.read(args.app_compose),
-            "kms": (args.kms or "phala").upper(),
+            "kms": args.kms or "phala",
             "kms_contract": args.kms_contract,
             "app_id": args.custom_app_id,
             "nonce": args.nonce,
         }
         variables = _variables(call, args.env)
         call.print(f"Provisioning CVM {args.name}...")
-        with self.request("POST /cvms/provision"):
+        with self.request("POST /cvms to prepare"):
             provision = self.cloud.provision(body)
         if not provision["app_id"]:
             raise Exit("When using on-chain KMS, --private-key must be provided")
@@ -138,8 +138,8 @@ class Phala(Cli):
             self.cloud.encryption_key(cvm.config.app)
             keys["allowed_envs"] = list(variables)
         with self.request("PATCH /cvms/ID"):
-            result = self.cloud.patch(cvm, keys, _machine(args), variables)
-        if result["prepare_only"] and not args.prepare_only:
+            result = self.cloud.patch(cvm, keys, _machine(args), variables, only_prepares=args.prepare_only)
+        if "commit_token" in result and not args.prepare_only:
             raise Exit("Private key is required for contract DstackApp")
         return result
 

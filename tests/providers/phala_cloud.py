@@ -88,7 +88,7 @@ class Cloud:
             case "GET", ["kms", "phala", "next_app_id"]:
                 unused = (it for it in range(20) if _default_app_id(it) not in self._fleet.phala_apps)
                 return {"app_ids": [{"app_id": _default_app_id(it), "nonce": it} for it in unused]}
-            case "POST", ["cvms", "provision"]:
+            case "POST", ["cvms"] if "token" not in body:
                 return self.provision(body)
             case "GET", ["cvms", cvm_id]:
                 return self.describe(self.find(cvm_id))
@@ -132,11 +132,11 @@ class Cloud:
         """Checks an order, and creates nothing. The answer has the hash of the rewritten file, but not the file."""
         name, host = self._free_name(body.get("name") or ""), self._host(body.get("node"))
         contract = self._fleet.kms.contract
-        if body.get("kms") not in ("BASE", "PHALA") or (body.get("kms_contract") or contract).lower() != contract:
+        if body.get("kms") not in ("base", "phala") or (body.get("kms_contract") or contract).lower() != contract:
             raise Refusal(400, "No matching KMS is available")
         compose = json.loads(body["compose_file_raw"]) if "compose_file_raw" in body else body["compose_file"]
         app = (body.get("app_id") or "").lower().removeprefix("0x")
-        if app and body["kms"] == "PHALA":
+        if app and body["kms"] == "phala":
             if body.get("nonce") is None or app != _default_app_id(int(body["nonce"])):
                 raise Refusal(400, "The app id does not match the nonce")
             self._fleet.phala_apps.add(app)
@@ -168,16 +168,21 @@ class Cloud:
         cvm.start()
         return self.describe(cvm)
 
-    def patch(self, cvm: Cvm, keys: Json, body: Json, variables: dict[str, str]) -> Json:
-        """Applies the update at once unless it changes a hash that a contract must allow."""
+    def patch(self, cvm: Cvm, keys: Json, body: Json, variables: dict[str, str], *, only_prepares: bool) -> Json:
+        """Gives a token only for a hash that the contract does not allow yet."""
         compose = self.rewritten(NO_SCRIPT | json.loads(cvm.config.compose) | keys, body["init_scripts"])
         config = replace(cvm.config, compose=compose, variables=variables or cvm.config.variables)
         config = _resized(cvm.host, config, body)
         if config.disk_gb < cvm.config.disk_gb:
             raise Refusal(400, "Cannot shrink disk size")
-        if compose == cvm.config.compose or config.app in self._fleet.phala_apps:
-            self._apply(cvm, config)
-            return {"prepare_only": False}
+        if self._is_listed(cvm.host, config):
+            if not only_prepares:
+                self._apply(cvm, config)
+                return {"vm_uuid": cvm.id, "status": "in_progress"}
+            if config == cvm.config and not variables:
+                return {"prepare_only": True, "no_change": True}
+            is_changed = compose != cvm.config.compose
+            return {"prepare_only": True, "compose_hash": f"0x{sha256(compose)}", "compose_hash_changed": is_changed}
         token = secrets.token_urlsafe()
         self._updates[token] = cvm, config
         answer = {"prepare_only": True, "compose_hash": f"0x{sha256(compose)}", "commit_token": token}
@@ -274,7 +279,7 @@ class Cloud:
 
     def _kms_info(self) -> Json:
         kms = self._fleet.kms
-        return {"slug": "kms-base", "chain_id": kms.chain.id, "kms_contract_address": kms.contract}
+        return {"slug": "base", "chain_id": kms.chain.id, "kms_contract_address": kms.contract}
 
     def _approval(self, host: Host, config: Config) -> Json:
         ids = {"app_id": config.app or None, "device_id": host.device, "compose_hash": sha256(config.compose)}

@@ -4,7 +4,7 @@ import json
 from dataclasses import replace
 from unittest.mock import patch
 
-from cli import Fault
+from faults import Fault
 from guest import OS_IMAGE, Config, Cvm
 from harness.tools import Json
 from journeys import NEW_IMAGE, journey
@@ -83,7 +83,7 @@ def platform_scripts_only(site: Site) -> None:
 def error_state(site: Site) -> None:
     """A failed CVM is started again, with or without an upgrade, even though the first start fails."""
     faults: list[Fault] = []
-    site.cli.fault = lambda request: faults.pop() if faults and request.endswith("/start") else None
+    site.stand_in.fault = lambda request: faults.pop() if faults and request.endswith("/start") else None
     site.deploy()
     for cvm, image, fault in zip(site.fleet.cvms[1:], (site.keys["image"], NEW_IMAGE), Fault, strict=True):
         faults.append(fault)

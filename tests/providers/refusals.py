@@ -5,7 +5,9 @@ import shutil
 import threading
 from unittest.mock import patch
 
-from cli import Exit
+import registry
+from faults import ConnectionLost
+from harness.tools import until
 from journeys import NEW_IMAGE
 from programs import sha256
 from rehearsal import Site
@@ -16,15 +18,9 @@ OTHER_KEY = "0279be667ef9dcbbac55a06295ce870b07029bfcdb2dce28d959f2815b16f81798"
 
 def early_faults(site: Site) -> None:
     """Runs with Base's chain id, where no check is relaxed."""
-    cli, host, world = site.cli, site.fleet.hosts[3], site.kms.world
+    host, world = site.fleet.hosts[3], site.kms.world
     with patch.dict(site.options, {"insecure-simulator-root": world.quote_root}):
         site.refuses("insecure-simulator-root")
-    with patch.dict(site.environment, PATH="/nonexistent"):
-        site.refuses(cli.program)
-    with patch.object(cli, "is_outdated", True):
-        cli.install(site.programs)
-        site.refuses(cli.program)
-    cli.install(site.programs)
     with patch.object(host, "is_down", True):
         site.refuses(site.nodes[3]["host"])
     with patch.object(host, "images", ["dstack-0.6.5"]):
@@ -46,12 +42,30 @@ def early_faults(site: Site) -> None:
     for key in ("requirements", "init_script"):
         with patch.dict(site.keys, {"compose-keys": json.dumps({key: None})}):
             site.refuses(key)
+    _image_faults(site)
     (_phala_faults if site.provider == "phala" else _dstack_faults)(site)
     site.deploy("--plan")
     assert (site.paid(), site.fleet.orders) == (0, [])
 
 
+def _image_faults(site: Site) -> None:
+    for image, word in [
+        (f"registry.test/synod@{registry.MISSING}", "does not have it"),
+        (f"registry.test/synod@{registry.PRIVATE}", "login"),
+        (f"registry.test/synod@{registry.ARM_INDEX}", "linux/amd64"),
+        (f"team/synod@{registry.ARM_IMAGE}", "linux/amd64"),
+        (f"localhost:5000/synod@{registry.AMD_IMAGE}", "cannot reach"),
+        (f"mistyped.test/synod@{registry.AMD_IMAGE}", "mistyped.test"),
+    ]:
+        with patch.dict(site.keys, image=image):
+            site.refuses(word)
+    with patch.dict(site.keys, image=f"team/synod@{registry.AMD_IMAGE}"):
+        site.deploy("--plan")
+
+
 def _dstack_faults(site: Site) -> None:
+    with patch.dict(site.environment, SSL_CERT_FILE=str(site.folder / "registry-ca.pem")):
+        site.refuses("certificate")
     with patch.object(site.kms, "is_down", True):
         site.refuses("KMS")
     with patch.dict(site.nodes[3], credential="expired"):
@@ -69,6 +83,10 @@ def _dstack_faults(site: Site) -> None:
 
 
 def _phala_faults(site: Site) -> None:
+    with patch.dict(site.environment, PATH="/nonexistent"):
+        site.refuses("phala")
+    with patch.object(site.stand_in, "version", "1.2.8"):
+        site.refuses("1.3.0")
     with patch.dict(site.environment, PHALA_CLOUD_API_KEY=""):
         site.refuses("phala login")
     with patch.dict(site.nodes[3], device="5" * 64):
@@ -160,26 +178,25 @@ def given_up_nodes(site: Site) -> None:
 
 def uncertain_orders(site: Site) -> None:
     """One order times out and never arrives. The next one arrives after the command was killed."""
-    order_sent, repeat_began = threading.Event(), threading.Event()
+    order_sent, may_arrive = threading.Event(), threading.Event()
 
     def time_out(request: str) -> None:
         if request == "CreateVm":
-            raise Exit("TimeoutError: [Errno 110] Connection timed out")
+            raise ConnectionLost
 
     def arrive_late(request: str) -> None:
         if request == "CreateVm":
             order_sent.set()
-            repeat_began.wait()
+            may_arrive.wait()
 
-    def release_order() -> bool:
-        repeat_began.set()
-        return False
-
-    site.cli.fault = time_out
+    site.stand_in.fault = time_out
     site.deploy(code=1)
-    site.cli.fault = arrive_late
+    site.stand_in.fault = arrive_late
     site.refuses("--absent synod-1")
     assert site.run("--yes", "--absent=synod-1", kill_if=order_sent.is_set) < 0
-    assert site.run("--yes", "--absent=synod-1", kill_if=release_order) == 0
+    site.refuses("--absent synod-1-r1")
+    may_arrive.set()
+    until("the late order", lambda: site.fleet.cvms)
+    site.deploy()
     assert [it.name for it in site.fleet.cvms] == ["synod-1-r1", "synod-2", "synod-3"]
     site.check_cluster()

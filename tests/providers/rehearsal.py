@@ -11,10 +11,11 @@ import agent
 import gateway
 import kms
 import network
+import registry
 import vmm
 from chain import Chain
-from cli import Cli
 from client import Client
+from faults import Provider
 from guest import OS_IMAGE, Fleet
 from harness.clusters import ROLLBACK_TOLERANCE
 from harness.tools import OWNER_KEY, SYNOD, Json, run, toml
@@ -39,13 +40,15 @@ class Site:
         self.kms = kms.Kms(self.chain, world)
         rpc_tls = network.server_tls(gateway.RPC_HOSTS, folder / "rpc-ca.pem")
         self.fleet = Fleet(self.kms, gateway.Gateway(rpc_tls), folder / "guests")
-        self.cli: Cli = Phala(self.fleet) if provider == "phala" else vmm.Vmm(self.fleet)
         self.client = Client(folder / "deploy")
         self.programs.mkdir()
         (self.programs / "synod").symlink_to(SYNOD)
-        self.cli.install(self.programs)
-        self.cli.listen(folder / "calls.log")
+        self.stand_in: Provider = (Phala if provider == "phala" else vmm.Vmm)(self.fleet, folder)
         self.environment = dict(os.environ, PATH=f"{self.programs}:{os.environ['PATH']}", SYNOD_KEY=OWNER_KEY)
+        registry.start(folder / "registry-ca.pem")
+        roots = [it.read_text() for it in (folder / "registry-ca.pem", folder / "hosts-ca.pem") if it.exists()]
+        (folder / "system-ca.pem").write_text("".join(roots))
+        self.environment["SSL_CERT_FILE"] = str(folder / "system-ca.pem")
         self.keys: Json = {
             "name": "synod",
             "provider": provider,
@@ -90,12 +93,22 @@ class Site:
 
     @property
     def cloud(self) -> Cloud:
-        assert isinstance(self.cli, Phala)
-        return self.cli.cloud
+        assert isinstance(self.stand_in, Phala)
+        return self.stand_in.cloud
+
+    @property
+    def vmm(self) -> vmm.Vmm:
+        assert isinstance(self.stand_in, vmm.Vmm)
+        return self.stand_in
+
+    def use_image(self, name: str) -> None:
+        self.keys["os-image"] = name
+        for host in self.fleet.hosts.values():
+            host.images = [name]
 
     def node_on(self, host_number: int) -> Json:
         host = self.fleet.hosts[host_number]
-        return self.cli.node_table(host) | {"device": host.device, "gateway": host.gateway}
+        return self.stand_in.node_table(host) | {"device": host.device, "gateway": host.gateway}
 
     def write_file(self) -> None:
         tables = {"options": self.options} | {f"node.{number}": it for number, it in self.nodes.items()}
@@ -122,7 +135,7 @@ class Site:
         with (self.folder / "runs.log").open("a") as log:
             print("$ synod deploy", *flags, f"\n{self.output()}exit code {code}", file=log)
         assert not self.fleet.refused_boots, self.fleet.refused_boots
-        assert not self.cli.violations, self.cli.violations
+        assert not self.stand_in.violations, self.stand_in.violations
         assert len(set(self.fleet.orders)) == len(self.fleet.orders), f"ordered twice: {self.fleet.orders}"
         wanted = [it["device"] for it in self.nodes.values()]
         stopped = [it.name for it in running if it.status != "running" and it.host.device in wanted]

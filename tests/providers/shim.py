@@ -1,4 +1,4 @@
-"""Runs as `vmm-cli.py` or `phala`, and hands the call to the site. It imports little, so that it starts fast."""
+"""Runs as `phala`, and hands the call to the site. It imports little, so that it starts fast."""
 
 import _socket
 import marshal

@@ -1,38 +1,24 @@
-//! The hidden command line of the simulated hosts, which imitates dstack's `vmm-cli.py`.
+//! The hidden commands with which the simulated hosts start their own processes.
 
 use super::text;
-use crate::args::{switch, value};
 use clap::{Arg, ArgMatches, Command};
-use synod_demo::cloud::{self, NAME, Request};
+use synod_demo::cloud::{self, NAME};
 
 pub(crate) fn command() -> Command {
-    let options = [
-        "url", "name", "compose", "app-id", "image", "env-file", "kms-url",
-    ];
+    let tunnel =
+        Command::new("tunnel").args(["folder", "ports"].map(|it| Arg::new(it).required(true)));
     Command::new(NAME)
         .hide(true)
-        .args([
-            Arg::new("verb").required(true),
-            Arg::new("id"),
-            Arg::new("file"),
-        ])
-        .args(options.map(|name| value(name, "VALUE")))
-        .args([
-            switch("json", "Print JSON"),
-            switch("force", "Stop at once"),
-        ])
+        .subcommand_required(true)
+        .subcommands([Command::new("serve"), tunnel])
 }
 
 pub(crate) async fn run(args: &ArgMatches) -> anyhow::Result<()> {
-    let request = Request {
-        verb: text(args, "verb").unwrap_or_default(),
-        id: text(args, "id"),
-        file: text(args, "file"),
-        url: text(args, "url"),
-        name: text(args, "name"),
-        compose: text(args, "compose"),
-        app_id: text(args, "app-id"),
-        env_file: text(args, "env-file"),
-    };
-    cloud::run(&request).await
+    match args.subcommand_matches("tunnel") {
+        Some(args) => {
+            let [folder, ports] = ["folder", "ports"].map(|it| text(args, it).unwrap_or_default());
+            cloud::serve_guest(folder, ports).await
+        }
+        None => cloud::serve().await,
+    }
 }

@@ -33,6 +33,8 @@ pub(super) fn command() -> Command {
             options::discard_flag().requires("loss"),
             flag("revert", "APP", "Return this application to the version before its last upgrade, and keep its data")
                 .conflicts_with_all(["init", "stop", "restore"]),
+            flag("restart", "CVM", "Also restart this CVM, once the others can spare it").conflicts_with_all(["init", "stop", "loss"]),
+            flag("boot-log", "CVM", "Print this CVM's serial console, and change nothing").conflicts_with_all(["init", "stop", "loss", "restart", "revert"]),
             flag("absent", "CVM", "Declare these CVMs lost: names with commas, or `all` for each that is gone from its host").action(ArgAction::Append),
             flag("readopt", "NODE", "Adopt this node's CVM again after it left or was deactivated").action(ArgAction::Append).value_parser(synod_input::integer),
             rotate::earlier_root_flag(),
@@ -76,6 +78,9 @@ pub(super) async fn run(args: &ArgMatches, parse_guard: ParseGuard) -> Result<()
     if args.get_flag("stop") {
         return synod_deploy::stop(&file);
     }
+    if let Some(cvm) = args.get_one::<String>("boot-log") {
+        return synod_deploy::show_boot_log(&file, synod_input::value(cvm));
+    }
     let recovers = args.get_flag("recover");
     let options = Options {
         key: signer::source(args),
@@ -92,6 +97,9 @@ pub(super) async fn run(args: &ArgMatches, parse_guard: ParseGuard) -> Result<()
         revert: args
             .get_one::<String>("revert")
             .map(|it| synod_input::key(it)),
+        restart: args
+            .get_one::<String>("restart")
+            .map(|it| synod_input::value(it).to_owned()),
         discards_newer_writes: args.get_flag(options::DISCARD_NEWER),
         absent: all::<String>(args, "absent")
             .iter()

@@ -173,8 +173,7 @@ pub(super) fn show(cvm: &Cvm, presence: Presence) -> Result<()> {
 pub(super) fn warn_of_return(cvm: &Cvm) {
     warn_once(format!(
         "warning: {} was declared lost, but its host lists it again. Its disk may have writes that exist nowhere else, so it \
-         stays, and may be billed. If you do not need them, remove the CVM with your provider's tool, such as \
-         `vmm-cli.py stop ID` and `vmm-cli.py remove ID`",
+         stays, and may be billed. If you do not need them, remove the CVM with your provider's tool",
         cvm.name
     ));
 }

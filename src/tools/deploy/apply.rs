@@ -230,7 +230,7 @@ impl Run<'_> {
         let (provider, release) = (&self.cluster.provider, self.cluster.release()?);
         // The plan may be hours old.
         if provider.find(&cvm, Some(release.contract))?.is_none() {
-            provider.create(&cvm, release)?;
+            provider.create(&cvm, release, self.cluster.kms.root)?;
         }
         until(self.timeout, async || provider.get(&cvm, release.contract))
             .await
@@ -260,7 +260,7 @@ impl Run<'_> {
         let cvm = self.cluster.cvm(node).clone();
         self.cluster
             .provider
-            .update(&cvm, self.cluster.release()?)?;
+            .update(&cvm, self.cluster.release()?, self.cluster.kms.root)?;
         self.cluster.cvm(node).runs = Some(fingerprint);
         Ok(())
     }

@@ -9,6 +9,7 @@ mod apply;
 mod copies;
 mod env_file;
 mod failure;
+mod images;
 mod import;
 mod observe;
 mod plan;
@@ -39,7 +40,7 @@ use plan::Step;
 use state::{Application, Version};
 use std::sync::Arc;
 use synod_chain::Wallet;
-use synod_chain::pinned::Pinned;
+use synod_chain::pinned::{Entry, Pinned};
 use synod_command::output::{told, warn};
 use synod_command::owner::confirmed;
 use synod_command::say;
@@ -96,6 +97,7 @@ impl Site<'_> {
                     Application::open(self, app, &spec, &folder, &cluster, Version::OfFile)?;
                 urls::check_placement(&application)?;
                 application.check_hosts(spec.nodes.keys().copied())?;
+                application.check_images().await?;
                 application.rewrite()?;
                 application.test_bucket().await
             };
@@ -219,6 +221,10 @@ impl Site<'_> {
             return summary::show_state(&application).await;
         }
         application.check_plan(&facts).await?;
+        let is_new_code = |it: &Step| matches!(it, Step::Allow(Entry::Compose(_)));
+        if version == Version::OfFile && steps.iter().any(is_new_code) {
+            application.check_images().await?;
+        }
         admission::check(&application, facts.admission.as_ref())?;
         let mut notes = admission::describe_quota(cluster, facts.admission.as_ref()).await?;
         let mut reverted = Vec::new();

@@ -145,20 +145,6 @@ impl Cluster<'_> {
         self.journal.kms_contract != self.spec.kms_contract.map(|it| it.to_string())
     }
 
-    /// Records the KMS, and makes the provider's CLI trust its current key instead of its earlier ones.
-    pub(super) fn pin_kms(&mut self) -> Result<()> {
-        if self.has_other_kms() {
-            self.journal.kms_contract = self.spec.kms_contract.map(|it| it.to_string());
-            self.journal.kms_keys.clear();
-        }
-        let Some(key) = self.kms.key.map(hex::encode) else {
-            return Ok(());
-        };
-        self.journal.kms_keys.insert(key.clone());
-        self.save()?;
-        self.provider.pin_kms(&key, &self.journal.kms_keys)
-    }
-
     pub(super) async fn observe_quotas(&mut self) -> Result<()> {
         let leader = nodes::leader(self.folder, &self.journal).await.ok();
         quotas::observe(self.spec, self.folder, &mut self.journal, leader.as_ref()).await
@@ -360,7 +346,7 @@ impl Cluster<'_> {
         };
         let is_member =
             token.is_some_and(|it| it.active) && !is_in("waiting_for_adoption") && !has_left;
-        let is_current = vm.is_some() && cvm.runs == wanted;
+        let is_current = vm.is_some() && cvm.runs == wanted && !self.spec.restarts(&cvm);
         let identity = status
             .iter()
             .map(|it| (it.wallet_address.clone(), it.instance_id.clone()));

@@ -74,10 +74,13 @@ pub(super) struct Spec {
     /// What an adoption fills a wallet up to, once the chain's fees are known.
     pub fund_wei: u128,
     pub apps: Vec<Address>,
-    /// The provider's options for a CVM's size.
+    /// A CVM's size, as the plan shows it and as Phala's tool takes it.
     pub size: Vec<String>,
     /// Zero on the simulator.
     pub disk_gb: u64,
+    pub vcpus: u64,
+    /// The name of the CVM that this run restarts in any case.
+    pub restarted: Option<String>,
     /// Only for dstack.
     pub memory_gb: Option<u64>,
     /// Only for Phala.
@@ -109,6 +112,8 @@ pub(super) struct Simulator {
     pub port: u64,
     #[cfg_attr(not(feature = "demo"), allow(dead_code))]
     pub kms_epoch: u64,
+    /// Where this run serves the simulated hosts' API.
+    pub socket: Option<std::path::PathBuf>,
     /// The root of its quotes, once it runs. A rehearsal of another provider names it in `[options]`.
     pub root: Option<String>,
 }
@@ -134,6 +139,10 @@ impl Spec {
         }
     }
 
+    pub(super) fn restarts(&self, cvm: &crate::journal::Cvm) -> bool {
+        self.restarted.as_ref() == Some(&cvm.name)
+    }
+
     pub(super) fn set_size(&mut self, size: &Size) {
         let Size {
             disk_gb,
@@ -148,7 +157,7 @@ impl Spec {
                 format!("--instance-type {instance_type} --disk-size {disk_gb}G")
             }
             Kind::Dstack => {
-                self.memory_gb = Some(*memory_gb);
+                (self.memory_gb, self.vcpus) = (Some(*memory_gb), *vcpus);
                 format!("--vcpu {vcpus} --memory {memory_gb}G --disk {disk_gb}G")
             }
         };

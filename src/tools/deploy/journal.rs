@@ -1,6 +1,7 @@
 //! The directory beside the deployment file, and the record in it of what earlier runs have started.
 
 use anyhow::{Context, Result};
+use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{DirBuilder, File, Permissions, set_permissions};
@@ -107,17 +108,17 @@ pub(super) struct Journal {
     /// Those of them that no CVM was given since.
     unused: BTreeSet<String>,
     pub kms_contract: Option<String>,
-    /// The keys of that KMS that this command has pinned in the provider's CLI.
-    pub kms_keys: BTreeSet<String>,
+    /// Releases up to 0.6.0 stored this and the next field.
+    #[serde(default, skip_serializing, rename = "kms_keys")]
+    _kms_keys: IgnoredAny,
+    #[serde(default, skip_serializing, rename = "records_credentials")]
+    _records_credentials: IgnoredAny,
     pub cvms: Vec<Cvm>,
     /// What the nodes ran when all of them last served.
     pub served: Option<Served>,
     /// The quotas have passed the sizing rule once, so they must pass it from now on.
     #[serde(default)]
     pub fits_its_cvms: bool,
-    /// False for release 0.3.0, which gave every host the credential of the provider's CLI.
-    #[serde(default)]
-    pub records_credentials: bool,
     /// A transaction may have let the KMS release keys at any TCB status.
     #[serde(default)]
     pub has_relaxed_tcb: bool,

@@ -2,6 +2,7 @@
 
 use super::file::{DEVELOPMENT_CHAIN, Spec};
 use super::plan::{Step, Tcb};
+use super::provider::rpc::Service;
 use super::release::Kms;
 use anyhow::{Context, Result, anyhow, ensure};
 use std::collections::BTreeSet;
@@ -37,32 +38,34 @@ pub(super) async fn check(spec: &Spec, kms: &Kms, steps: &[Step], ground: &Groun
     Pinned::finalized(ground).await.context(
         "cannot read the finalized block, on which the KMS decides. List other endpoints in `rpc`",
     )?;
-    for (place, url) in spec.kms_urls.iter().enumerate() {
-        let why = match public_key(url).await {
-            Ok(key) => {
-                ensure!(
-                    Some(key) == kms.key,
-                    "the KMS at {url} has another key than `kms-contract` publishes. Correct `kms-url` or `kms-contract`"
-                );
-                continue;
-            }
-            Err(why) => why.context(format!("the KMS at {url} does not answer")),
-        };
-        // `vmm-cli.py` asks only the first. On the development chain, a failed order costs nothing.
-        let restarts = steps.iter().any(|it| matches!(it, Step::Update(_)));
-        if place == 0 && (restarts || spec.chain_id != DEVELOPMENT_CHAIN) {
-            return Err(anyhow!(
-                "{why:#}. Every order needs the first KMS in `kms-url`. Correct its URL, or wait until it is back"
-            ));
+    let mut silent = Vec::new();
+    for url in &spec.kms_urls {
+        match public_key(url) {
+            Ok(key) => ensure!(
+                Some(key) == kms.key,
+                "the KMS at {url} has another key than `kms-contract` publishes. Correct `kms-url` or `kms-contract`"
+            ),
+            Err(why) => silent.push(format!("the KMS at {url} does not answer: {why:#}")),
         }
-        synod_command::output::warn(&format!("warning: {why:#}"));
+    }
+    // On the development chain, a failed order costs nothing.
+    let restarts = steps.iter().any(|it| matches!(it, Step::Update(_)));
+    let is_needed = !spec.kms_urls.is_empty() && (restarts || spec.chain_id != DEVELOPMENT_CHAIN);
+    ensure!(
+        !is_needed || silent.len() < spec.kms_urls.len(),
+        "{}. Every order needs a KMS in `kms-url`. Correct its URL, or wait until it is back",
+        silent.join(". ")
+    );
+    for line in silent {
+        synod_command::output::warn(&format!("warning: {line}"));
     }
     Ok(())
 }
 
-/// The answer only finds mistakes early: `vmm-cli.py` encrypts secrets for the contract's key, whatever this returns.
-async fn public_key(url: &str) -> Result<[u8; 33]> {
-    let meta = super::unverified::call_kms(url, "KMS.GetMeta", &serde_json::json!({})).await?;
+/// The answer only finds mistakes early. The variables are encrypted for a key that the contract's root has signed.
+fn public_key(url: &str) -> Result<[u8; 33]> {
+    let meta: serde_json::Value =
+        Service::unverified(url).call("KMS.GetMeta", &serde_json::json!({}))?;
     let key = meta["k256_pubkey"].as_str().context("it names no key")?;
     let key = synod_command::parse::typed_hex(key)?;
     Ok(synod_command::kms::compressed(&key)?)

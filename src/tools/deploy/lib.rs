@@ -14,6 +14,7 @@ mod address;
 mod apply;
 mod apps;
 pub mod backups;
+mod boot_log;
 mod bucket_test;
 mod by_hand;
 mod changes;
@@ -40,6 +41,7 @@ mod provider;
 mod published;
 mod quotas;
 mod receipts;
+mod registry;
 mod release;
 mod restore;
 mod rotation;
@@ -126,6 +128,12 @@ pub fn init(path: &Path, kind: Kind) -> Result<()> {
     Ok(())
 }
 
+/// Prints what a CVM of the deployment has written to its serial console.
+pub fn show_boot_log(path: &Path, cvm: &str) -> Result<()> {
+    let spec = read(path).with_context(|| path.display().to_string())?;
+    boot_log::show(spec, &Folder::open(state_dir(path)?)?, cvm)
+}
+
 /// Stops the simulator of a deployment file.
 pub fn stop(path: &Path) -> Result<()> {
     simulator::stop(&state_dir(path)?)?;
@@ -171,10 +179,14 @@ async fn deploy(path: &Path, options: &Options<'_>) -> Result<()> {
     let applications = journal::of_applications(&folder);
     let journals = Vec::from_iter([&journal].into_iter().chain(applications.values()));
     absent::check_names(&options.absent, &journals)?;
-    let simulated = match spec.provider {
+    spec.restarted = (options.restart.as_deref())
+        .map(|it| Ok::<_, anyhow::Error>(boot_log::find(&folder, it)?.1.name))
+        .transpose()?;
+    let (simulated, _hosts) = match spec.provider {
         Kind::Simulator => Some(simulator::start(options, &mut spec, &folder).await?),
         Kind::Dstack | Kind::Phala => None,
-    };
+    }
+    .unzip();
     if simulated.is_some() && !options.plan_only {
         nodes::await_start(&folder, &journal).await;
     }
@@ -353,8 +365,8 @@ fn prepare(cluster: &mut Cluster<'_>) -> Result<()> {
         &cluster.api_token,
     )?;
     cluster.provider.save_credentials()?;
-    cluster.journal.records_credentials = true;
-    cluster.pin_kms()?;
+    cluster.journal.kms_contract = cluster.spec.kms_contract.map(|it| it.to_string());
+    cluster.save()?;
     receipts::prepare(cluster)?;
     changes::prepare(cluster)?;
     cluster.write_compose()

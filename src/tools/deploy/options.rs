@@ -23,6 +23,8 @@ pub struct Options<'a> {
     pub discards_newer_writes: bool,
     /// The application that goes back to the version before its last upgrade.
     pub revert: Option<String>,
+    /// The name of a CVM that restarts, even if nothing changes for it.
+    pub restart: Option<String>,
     /// The names of CVMs that the user confirms are lost, or `all`.
     pub absent: Vec<String>,
     /// Nodes whose CVM is adopted again after it left or was deactivated.

@@ -1,10 +1,10 @@
 //! Checks the hosts, the KMS and the sizes before a plan pays for or stops anything.
 
 use super::cluster::Cluster;
-use super::file::Spec;
+use super::file::{Kind, Spec};
 use super::journal::Journal;
 use super::plan::Step;
-use super::{kms, release};
+use super::{kms, registry, release};
 use anyhow::{Context, Result};
 use synod_chain::operator::Ground;
 
@@ -28,6 +28,11 @@ pub(super) async fn check(
     ground: &Ground,
 ) -> Result<()> {
     let spec = cluster.spec;
+    // The simulator runs this program in place of the image.
+    if steps.contains(&Step::AllowCompose) && spec.provider != Kind::Simulator {
+        let checked = registry::check(spec, [spec.image.as_str()].into(), None).await;
+        checked.context("`image`")?;
+    }
     let mut changed = Vec::new();
     for step in steps {
         if let Step::Create(node) | Step::Update(node) = *step {

@@ -1,10 +1,11 @@
-//! Creates, updates and deletes CVMs through their provider's own command-line tool.
+//! Creates, updates and deletes CVMs through dstack-vmm's API, or through Phala Cloud's command-line tool.
 
 mod cli;
 mod credentials;
 mod dstack;
-mod key_relay;
 mod phala;
+pub(super) mod rpc;
+mod sealing;
 
 pub(super) use cli::{COMPOSE_JSON, COMPOSE_YAML, VARIABLES, Vm};
 
@@ -14,7 +15,8 @@ use super::release::Release;
 use anyhow::{Context, Result, ensure};
 use cli::{Cli, Image};
 use credentials::Credentials;
-use std::collections::BTreeSet;
+use dstack::Vmm;
+use rpc::Service;
 use std::path::PathBuf;
 use synod_wire::{Address, Hash};
 
@@ -44,45 +46,52 @@ impl<'a> Provider<'a> {
             spec,
             cli: Cli {
                 folder,
-                program: Vec::new(),
-                variables: Vec::new(),
+                program: PathBuf::new(),
             },
             credentials: Credentials::default(),
         };
         match spec.provider {
-            Kind::Simulator => {
-                provider.cli.program = vec![
-                    std::env::current_exe()?.into(),
-                    "deploy".into(),
-                    "simulated-vmm".into(),
-                ];
-            }
-            Kind::Dstack => {
-                let program = find_program("vmm-cli.py", "step 1 of docs/start/production.md")?;
-                dstack::check_version(&program)?;
-                provider.cli.program = vec![program.into()];
-                provider.credentials = Credentials::load(spec, folder, journal)?;
-            }
+            Kind::Simulator => {}
+            Kind::Dstack => provider.credentials = Credentials::load(spec, folder, journal)?,
             Kind::Phala => {
-                provider.cli.program = vec![
-                    find_program("phala", "\"Phala Cloud\" in docs/cluster/deploy.md")?.into(),
-                ];
+                provider.cli.program =
+                    find_program("phala", "\"Phala Cloud\" in docs/cluster/deploy.md")?;
                 phala::check_version(&provider.cli)?;
             }
         }
         Ok(provider)
     }
 
-    /// The CLI for one dstack host, with only that host's credential.
-    fn on<'b>(&'b self, host: &'b str) -> Cli<'b> {
-        let mut cli = self.cli.clone();
-        cli.program.extend(["--url".into(), host.into()]);
-        cli.variables = self.credentials.variables(host);
-        cli
-    }
-
-    pub(super) fn shares_credential(&self) -> bool {
-        self.credentials.has_shared_one()
+    /// One dstack host, with only that host's credential.
+    fn on(&self, host: &str) -> Vmm<'_> {
+        let (spec, folder) = (self.spec, self.cli.folder);
+        let simulated = |path: &str| Service {
+            url: format!("http://localhost/{path}"),
+            socket: spec.simulator.socket.clone(),
+            ..Service::default()
+        };
+        let (service, kms) = match spec.provider {
+            Kind::Simulator => (simulated(host), vec![simulated("kms")]),
+            Kind::Dstack | Kind::Phala => {
+                let service = Service {
+                    login: self.credentials.login(host),
+                    ..Service::at(host)
+                };
+                (
+                    service,
+                    spec.kms_urls
+                        .iter()
+                        .map(|it| Service::unverified(it))
+                        .collect(),
+                )
+            }
+        };
+        Vmm {
+            service,
+            kms,
+            spec,
+            folder,
+        }
     }
 
     pub(super) fn save_credentials(&self) -> Result<()> {
@@ -90,18 +99,6 @@ impl<'a> Provider<'a> {
             Kind::Dstack => self.credentials.save(self.cli.folder),
             Kind::Simulator | Kind::Phala => Ok(()),
         }
-    }
-
-    /// `vmm-cli.py` encrypts the nodes' secrets for a key that a pinned KMS key has signed. Without a pin, it fails or
-    /// accepts any signer.
-    pub(super) fn pin_kms(&self, key: &str, known: &BTreeSet<String>) -> Result<()> {
-        if self.spec.provider == Kind::Dstack {
-            self.cli.run(&["kms", "add", key])?;
-            for earlier in known.iter().filter(|it| *it != key) {
-                self.cli.run(&["kms", "remove", earlier])?;
-            }
-        }
-        Ok(())
     }
 
     /// Checks that the hosts can run the file's CVMs for these nodes, each of which may have one already.
@@ -121,7 +118,7 @@ impl<'a> Provider<'a> {
             Kind::Dstack => {
                 for (node, _) in nodes {
                     let host = &spec.nodes[node].host;
-                    check_image(spec, host, &dstack::images(&self.on(host))?)?;
+                    check_image(spec, host, &self.on(host).images()?)?;
                 }
                 Ok(None)
             }
@@ -167,8 +164,8 @@ impl<'a> Provider<'a> {
     pub(super) fn find(&self, cvm: &Cvm, app: Option<Address>) -> Result<Option<Vm>> {
         let (name, host) = (&cvm.name, &cvm.host);
         let mut found = match self.spec.provider {
-            Kind::Simulator => dstack::list(&self.on(host))?,
-            Kind::Dstack => dstack::list(&self.on(host)).with_context(|| {
+            Kind::Simulator => self.on(host).list()?,
+            Kind::Dstack => self.on(host).list().with_context(|| {
                 Unreachable(format!("cannot list the CVMs on {host}. Check that it runs, and its `credential` in the file"))
             })?,
             Kind::Phala => phala::api::list(&self.cli)?,
@@ -196,20 +193,17 @@ impl<'a> Provider<'a> {
 
     /// Whether any run may have created it.
     pub(super) fn was_ordered(&self, cvm: &Cvm) -> Result<bool> {
-        Ok(cvm.url.is_some() || self.cli.last_order(&cvm.name)?.is_some())
+        let record = self.cli.folder.path.join(cli::order_file(&cvm.name));
+        Ok(cvm.url.is_some() || record.try_exists()?)
     }
 
     /// Whether a CVM that is not listed can be ordered without the risk of getting two.
     pub(super) fn may_order(&self, cvm: &Cvm) -> Result<bool> {
-        let is_safe = match self.spec.provider {
-            Kind::Simulator | Kind::Dstack => self
-                .cli
-                .last_order(&cvm.name)?
-                .is_none_or(|it| dstack::has_failed(&it)),
+        Ok(match self.spec.provider {
+            Kind::Simulator | Kind::Dstack => !self.was_ordered(cvm)?,
             // Phala refuses a second CVM of the same name (`ErrDuplicateCvmName` in its Go SDK).
-            Kind::Phala => true,
-        };
-        Ok(is_safe && cvm.url.is_none())
+            Kind::Phala => cvm.url.is_none(),
+        })
     }
 
     /// See `phala::api::next_app_ids`.
@@ -252,22 +246,19 @@ impl<'a> Provider<'a> {
         })
     }
 
-    pub(super) fn create(&self, cvm: &Cvm, release: &Release) -> Result<()> {
+    /// `kms_root` must have signed the key for which the variables are encrypted.
+    pub(super) fn create(&self, cvm: &Cvm, release: &Release, kms_root: Address) -> Result<()> {
         match self.spec.provider {
-            Kind::Simulator | Kind::Dstack => {
-                dstack::create(&self.on(&cvm.host), self.spec, cvm, release.contract)
-            }
+            Kind::Simulator | Kind::Dstack => self.on(&cvm.host).create(cvm, release, kms_root),
             Kind::Phala => phala::create(&self.cli, self.spec, cvm, release),
         }
     }
 
     /// Restarts the CVM on the release, with its disk. It is safe to repeat, and a failure leaves the CVM running.
-    pub(super) fn update(&self, cvm: &Cvm, release: &Release) -> Result<()> {
+    pub(super) fn update(&self, cvm: &Cvm, release: &Release, kms_root: Address) -> Result<()> {
         let vm = self.get(cvm, release.contract)?;
         match self.spec.provider {
-            Kind::Simulator | Kind::Dstack => {
-                dstack::update(&self.on(&cvm.host), self.spec, &vm, release.contract)
-            }
+            Kind::Simulator | Kind::Dstack => self.on(&cvm.host).update(&vm, release, kms_root),
             Kind::Phala => phala::update(&self.cli, self.spec, &vm, release),
         }
     }
@@ -275,8 +266,18 @@ impl<'a> Provider<'a> {
     pub(super) fn start(&self, cvm: &Cvm, app: Address) -> Result<()> {
         let vm = self.get(cvm, app)?;
         match self.spec.provider {
-            Kind::Simulator | Kind::Dstack => dstack::start(&self.on(&cvm.host), &vm),
+            Kind::Simulator | Kind::Dstack => self.on(&cvm.host).start(&vm),
             Kind::Phala => phala::start(&self.cli, &vm),
+        }
+    }
+
+    pub(super) fn boot_log(&self, cvm: &Cvm, app: Address) -> Result<String> {
+        let vm = self.get(cvm, app)?;
+        match self.spec.provider {
+            Kind::Simulator | Kind::Dstack => self.on(&cvm.host).boot_log(&vm),
+            Kind::Phala => self
+                .cli
+                .run(&["logs", "--serial", "--cvm-id", phala::api::id(&vm)]),
         }
     }
 
@@ -284,7 +285,7 @@ impl<'a> Provider<'a> {
     pub(super) fn stop(&self, cvm: &Cvm, app: Address) -> Result<()> {
         match (self.find(cvm, Some(app))?, self.spec.provider) {
             (None, _) => Ok(()),
-            (Some(vm), Kind::Simulator | Kind::Dstack) => dstack::stop(&self.on(&cvm.host), &vm),
+            (Some(vm), Kind::Simulator | Kind::Dstack) => self.on(&cvm.host).stop(&vm),
             (Some(vm), Kind::Phala) => phala::stop(&self.cli, &vm),
         }
     }
@@ -292,7 +293,7 @@ impl<'a> Provider<'a> {
     pub(super) fn delete(&self, cvm: &Cvm, app: Address) -> Result<()> {
         match (self.find(cvm, Some(app))?, self.spec.provider) {
             (None, _) => Ok(()),
-            (Some(vm), Kind::Simulator | Kind::Dstack) => dstack::delete(&self.on(&cvm.host), &vm),
+            (Some(vm), Kind::Simulator | Kind::Dstack) => self.on(&cvm.host).delete(&vm),
             (Some(vm), Kind::Phala) => phala::delete(&self.cli, &vm),
         }
     }

@@ -8,7 +8,11 @@ use anyhow::Result;
 
 /// Starts the simulator unless it runs, and fills in what a real deployment has in its file.
 #[cfg(feature = "demo")]
-pub(super) async fn start(options: &Options<'_>, spec: &mut Spec, folder: &Folder) -> Result<Kms> {
+pub(super) async fn start(
+    options: &Options<'_>,
+    spec: &mut Spec,
+    folder: &Folder,
+) -> Result<(Kms, Hosts)> {
     use anyhow::Context;
     use synod_demo::cloud;
     use synod_wire::{Address, Hash};
@@ -40,18 +44,35 @@ pub(super) async fn start(options: &Options<'_>, spec: &mut Spec, folder: &Folde
         .kms_root_public_key_info()
         .context("the simulator has no KMS")?
         .to_vec();
-    Ok(Kms {
+    let kms = Kms {
         root: Address(world.kms_root_address()),
         key: None,
         id,
-    })
+    };
+    Ok((kms, serve_hosts(spec, folder)?))
+}
+
+/// Serves the simulated hosts' API until the result is dropped.
+#[cfg(feature = "demo")]
+pub(super) fn serve_hosts(spec: &mut Spec, folder: &Folder) -> Result<Hosts> {
+    let hosts = Hosts::serve(&folder.path, spec.simulator.kms_epoch.try_into()?)?;
+    spec.simulator.socket = Some(hosts.socket());
+    Ok(hosts)
 }
 
 #[cfg(feature = "demo")]
-pub(super) use synod_demo::cloud::stop;
+pub(super) use synod_demo::cloud::{Hosts, stop};
 
 #[cfg(not(feature = "demo"))]
-pub(super) async fn start(_: &Options<'_>, _: &mut Spec, _: &Folder) -> Result<Kms> {
+pub(super) enum Hosts {}
+
+#[cfg(not(feature = "demo"))]
+pub(super) fn serve_hosts(_: &mut Spec, _: &Folder) -> Result<Hosts> {
+    anyhow::bail!(synod_command::NO_DEMO)
+}
+
+#[cfg(not(feature = "demo"))]
+pub(super) async fn start(_: &Options<'_>, _: &mut Spec, _: &Folder) -> Result<(Kms, Hosts)> {
     anyhow::bail!(synod_command::NO_DEMO)
 }
 

@@ -116,9 +116,6 @@ pub(super) fn show(
         (spec.provider == Kind::Phala && created > 0)
             .then_some("If Phala rotates its KMS's keys, these CVMs cannot boot again (docs/cluster/deploy.md)."),
         shares_gateway(spec).then_some("Some nodes share a gateway, and all of them stop when it does."),
-        cluster.provider.shares_credential().then_some(
-            "Several hosts get the same credential, so each one's operator can control the others. Set `credential`.",
-        ),
         tcb_warning(spec, facts),
     ];
     for warning in warnings.into_iter().flatten() {

@@ -273,8 +273,8 @@ fn a_mistake_is_reported_with_its_line() {
     for (right, wrong) in [
         ("\"dstack\"", "\"aws\""),
         ("\"synod\"", "synod"),
-        ("0.6.6", "0.6.1"),
-        ("dstack-0.6.6", "dstack-dev-0.6.6"),
+        ("0.6.9", "0.6.1"),
+        ("dstack-0.6.9", "dstack-dev-0.6.9"),
         (
             format!("{:064}", 8).as_str(),
             "8409e2a24ea8325f3ea45d7c50622c952a8a4a961ffc139f5d9a81c4e47bd744",

@@ -120,6 +120,24 @@ fn bind(source: &Path, target: &str) -> Value {
     json!({ "type": "bind", "source": source.to_string_lossy().replace('$', "$$"), "target": target })
 }
 
+/// The ports on this machine of the bucket or the images' registries that one of guard's options names.
+fn local_ports(option: &str) -> impl Iterator<Item = u16> {
+    let urls = (option.strip_prefix("--bucket=")).and_then(|it| Some(it.split_once("://")?.1));
+    let images = option
+        .lines()
+        .filter_map(|it| it.trim().strip_prefix("image: "));
+    urls.into_iter().chain(images).filter_map(|it| {
+        let (host, port) = it
+            .trim_matches(['"', '\''])
+            .split('/')
+            .next()?
+            .split_once(':')?;
+        port.parse()
+            .ok()
+            .filter(|_| ["127.0.0.1", "localhost"].contains(&host))
+    })
+}
+
 fn localise(file: &mut Value, settings: &Settings, dir: &Path) -> Result<()> {
     let mut guard = file["services"]["application"].take();
     let words = Vec::from_iter(
@@ -156,11 +174,8 @@ fn localise(file: &mut Value, settings: &Settings, dir: &Path) -> Result<()> {
                 .starts_with('/')
                 .then(|| bind(Path::new(&bucket.replace("$$", "$")), bucket)),
         );
-        let local = ["://127.0.0.1:", "://localhost:"]
-            .into_iter()
-            .find_map(|it| bucket.split_once(it));
-        ports.extend(local.and_then(|(_, rest)| rest.split('/').next()?.parse::<u16>().ok()));
     }
+    ports.extend(words.iter().flat_map(|it| local_ports(it)));
     let ports = Vec::from_iter(ports.iter().map(u16::to_string)).join(",");
     let network = json!({
         "image": guard["image"],

@@ -23,7 +23,7 @@ pub(super) async fn serve(listener: TcpListener, first_port: u16) {
 }
 
 async fn relay(mut client: TcpStream, first_port: u16, turn: usize) -> anyhow::Result<()> {
-    let (applications, vms): (Vec<_>, Vec<_>) = store::vms()?
+    let (applications, vms): (Vec<_>, Vec<_>) = store::vms(std::path::Path::new(""))?
         .into_iter()
         .partition(|it| it.1.is_application());
     if !applications.is_empty()

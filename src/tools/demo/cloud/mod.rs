@@ -1,107 +1,31 @@
-//! Simulated dstack hosts for `synod deploy`. They take the commands of dstack's `vmm-cli.py`, and outlive the command
-//! that started them. Like real hosts, they create a second VM if asked twice.
+//! Simulated dstack hosts for `synod deploy`. They serve dstack-vmm's API, and outlive the command that
+//! started them. Like real hosts, they create a second VM if asked twice.
 
+mod api;
 mod application;
 mod gateway;
 mod server;
 mod store;
 mod tunnel;
 
+pub use api::Hosts;
+pub use server::serve;
 pub use store::{Settings, host_seed};
+pub use tunnel::serve_guest;
 
 use super::simulation::{child, datadir};
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Result, ensure};
 use dstack_simulator::World;
-use rand_core::{OsRng, RngCore};
-use serde_json::{Value, json};
 use std::fs::{self, File};
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
-use store::{APPLIED, DIR, Guest, LOCK, VMS, Vm, WANTED};
+use store::{APPLIED, DIR, LOCK, VMS, WANTED};
 use synod_wire::Address;
 
-/// The subcommand of `synod deploy` that runs a [`Request`].
+/// The subcommand of `synod deploy` that runs the background server, and the tunnel in an application's container.
 pub const NAME: &str = "simulated-vmm";
-
-/// A command of `vmm-cli.py`. The verb decides which of the other values it needs.
-pub struct Request<'a> {
-    pub verb: &'a str,
-    pub id: Option<&'a str>,
-    pub file: Option<&'a str>,
-    pub url: Option<&'a str>,
-    pub name: Option<&'a str>,
-    pub compose: Option<&'a str>,
-    pub app_id: Option<&'a str>,
-    pub env_file: Option<&'a str>,
-}
-
-fn text<'a>(name: &str, value: Option<&'a str>) -> Result<&'a str> {
-    value.with_context(|| format!("{name} is missing"))
-}
-
-pub async fn run(request: &Request<'_>) -> Result<()> {
-    let file = |name, path| anyhow::Ok(fs::read_to_string(text(name, path)?)?);
-    let verb = request.verb;
-    match verb {
-        "serve" => return server::serve().await,
-        "tunnel" => {
-            return tunnel::serve_guest(text("id", request.id)?, text("file", request.file)?).await;
-        }
-        "lsvm" => return list(text("url", request.url)?.parse()?),
-        "deploy" => {
-            let vm = Vm {
-                name: text("name", request.name)?.to_owned(),
-                host: text("url", request.url)?.parse()?,
-                app: text("app-id", request.app_id)?.parse()?,
-                compose: file("compose", request.compose)?,
-                variables: file("env-file", request.env_file)?,
-                is_started: true,
-            };
-            let dir = Path::new(VMS).join(format!("{}-{:08x}", vm.name, OsRng.next_u32()));
-            fs::create_dir(&dir)?;
-            return store::save(dir.join("vm.json"), &vm);
-        }
-        _ => {}
-    }
-    let dir = Path::new(VMS).join(text("id", request.id)?);
-    let mut vm: Vm = store::load(dir.join("vm.json"))?.context("no such VM")?;
-    match verb {
-        "start" | "stop" => vm.is_started = verb == "start",
-        "update-app-compose" => vm.compose = file("file", request.file)?,
-        "update-env" => vm.variables = file("env-file", request.env_file)?,
-        // There is only one image, and one KMS.
-        "update" => {}
-        "remove" if !vm.is_started => {
-            if vm.is_application() {
-                application::delete_disk(&dir).await;
-            }
-            return Ok(fs::remove_dir_all(dir)?);
-        }
-        _ => bail!("cannot {verb} this VM"),
-    }
-    store::save(dir.join("vm.json"), &vm)
-}
-
-fn list(host: u8) -> Result<()> {
-    let mut listed = Vec::new();
-    for (dir, vm) in store::vms()?.into_iter().filter(|(_, vm)| vm.host == host) {
-        let guest: Guest = store::load(dir.join("guest.json"))?.unwrap_or_default();
-        listed.push(json!({
-            "id": dir.strip_prefix(VMS)?,
-            "name": vm.name,
-            "app_id": hex::encode(vm.app.0),
-            "status": if vm.is_started || guest.is_running { "running" } else { "stopped" },
-            "instance_id": guest.instance_id,
-            "boot_error": guest.boot_error,
-        }));
-    }
-    Ok(synod_command::output::write(&format!(
-        "{}\n",
-        Value::from(listed)
-    ))?)
-}
 
 /// Starts the server unless it runs, and waits until it has applied the settings. Returns a world with its KMS.
 pub async fn start(dir: &Path, settings: &Settings) -> Result<World> {

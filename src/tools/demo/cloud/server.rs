@@ -50,7 +50,8 @@ struct Machine {
     tried_at: Option<Instant>,
 }
 
-pub(super) async fn serve() -> Result<()> {
+/// Runs in the deployment's directory, for as long as its settings exist.
+pub async fn serve() -> Result<()> {
     let first: Settings = store::load(WANTED)?.context("no settings")?;
     let chain = simulation::chain(Path::new(DIR), first.port, None).await;
     let chain = chain.context(
@@ -62,7 +63,7 @@ pub(super) async fn serve() -> Result<()> {
     let listener =
         listener.with_context(|| format!("cannot listen on port {port}. Set another `port`"))?;
     let gateway = spawn(super::gateway::serve(listener, first.port));
-    for (dir, _) in store::vms()? {
+    for (dir, _) in store::vms(Path::new(""))? {
         store::save(dir.join("guest.json"), &Guest::default())?;
     }
     let (mut applied, mut apps) = (None, Vec::<Running>::new());
@@ -80,7 +81,7 @@ pub(super) async fn serve() -> Result<()> {
             }
             store::save(APPLIED, applied.insert(settings.clone()))?;
         }
-        let vms = store::vms()?;
+        let vms = store::vms(Path::new(""))?;
         // A VM ends with its folder. Its node must release the host's ports before a successor starts.
         let is_removed = |dir: &PathBuf, _: &mut Machine| vms.iter().all(|it| it.0 != *dir);
         for (_, machine) in Vec::from_iter(machines.extract_if(.., is_removed)) {

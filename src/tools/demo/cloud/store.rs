@@ -80,11 +80,11 @@ pub(super) struct Guest {
     pub boot_error: Option<String>,
 }
 
-/// Each VM with its directory.
-pub(super) fn vms() -> Result<Vec<(PathBuf, Vm)>> {
+/// Each VM with its directory. `deployment` is the deployment's directory.
+pub(super) fn vms(deployment: &Path) -> Result<Vec<(PathBuf, Vm)>> {
     let mut all = Vec::new();
     // Deleting the whole folder rehearses the loss of every VM.
-    let entries = match std::fs::read_dir(VMS) {
+    let entries = match std::fs::read_dir(deployment.join(VMS)) {
         Err(why) if why.kind() == ErrorKind::NotFound => return Ok(all),
         entries => entries?,
     };

@@ -46,7 +46,7 @@ pub(super) async fn answer(listener: UnixListener) -> io::Result<()> {
 }
 
 /// Runs in the container. `ports` are those of this machine that it gets, separated by commas.
-pub(super) async fn serve_guest(folder: &str, ports: &str) -> Result<()> {
+pub async fn serve_guest(folder: &str, ports: &str) -> Result<()> {
     for port in ports.split(',') {
         let port: u16 = port.parse()?;
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await?;

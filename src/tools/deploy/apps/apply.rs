@@ -50,15 +50,9 @@ impl Application<'_> {
     /// Writes what the steps need, once the owner has agreed to them.
     fn prepare(&mut self, steps: &[Step]) -> Result<()> {
         self.provider.save_credentials()?;
-        self.journal.records_credentials = true;
         self.record().is_removed = false;
         self.record().has_served &= !steps.contains(&Step::AwaitService);
-        let key = self.site.kms.key.map(hex::encode);
-        self.journal.kms_keys.extend(key.clone());
         self.save()?;
-        key.map_or(Ok(()), |it| {
-            self.provider.pin_kms(&it, &self.journal.kms_keys)
-        })?;
         crate::protect::deployed::record_volumes(&self.folder.path, &self.draft.application)?;
         self.folder.write(COMPOSE_YAML, &self.release.yaml)?;
         self.folder.write(COMPOSE_JSON, &self.release.json)

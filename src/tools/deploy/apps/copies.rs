@@ -229,7 +229,8 @@ impl Application<'_> {
         let (cvm, app) = (self.cvm(host).clone(), self.release.contract);
         // The plan may be hours old.
         if self.provider.find(&cvm, Some(app))?.is_none() {
-            self.provider.create(&cvm, &self.release)?;
+            self.provider
+                .create(&cvm, &self.release, self.site.kms.root)?;
         }
         until(self.site.options.timeout, async || {
             self.provider.get(&cvm, app)
@@ -310,7 +311,8 @@ impl Application<'_> {
         let before = self.before_stop(&cvm).await?;
         self.cvm(host).runs = None;
         self.save()?;
-        self.provider.update(&cvm, &self.release)?;
+        self.provider
+            .update(&cvm, &self.release, self.site.kms.root)?;
         // Phala restarts a CVM in the background, and new variables do not show in its hash.
         if let Some(before) = before {
             let is_back = async |it: &mut Self| {

@@ -1,4 +1,4 @@
-//! Writes a CVM's variables for a provider's CLI. No error quotes a value.
+//! Writes a CVM's variables for its provider. No error quotes a value.
 
 use crate::file::Kind;
 use anyhow::{Result, ensure};
@@ -13,7 +13,7 @@ const PAIR_BYTES: usize = 26;
 
 /// Fails unless every copy would get each value as it is.
 ///
-/// No quoting works: `phala deploy` removes quotes and comments, but `phala instances add` and `vmm-cli.py` keep them.
+/// No quoting works: `phala deploy` removes quotes and comments, but `phala instances add` keeps them.
 /// dstack's guest passes backslashes on to systemd, which reads them as escapes.
 pub(super) fn write(variables: &Variables, provider: Kind) -> Result<String> {
     let (mut text, mut bytes) = (String::new(), 0);

@@ -222,7 +222,9 @@ impl Application<'_> {
         self.record().has_served &= instance_id == cvm.url;
         self.cvm(host).url = instance_id;
         Ok(
-            match cvm.runs == Some(self.draft.fingerprint(&self.release, self.spec, host)) {
+            match cvm.runs == Some(self.draft.fingerprint(&self.release, self.spec, host))
+                && !self.spec.restarts(&cvm)
+            {
                 false => Copy::Outdated,
                 true if vm.is_stopped() => Copy::Stopped,
                 true => Copy::Current,

@@ -190,6 +190,11 @@ impl Draft {
         })
     }
 
+    /// Empty if it is not set.
+    pub(super) fn variable(&self, name: &str) -> &str {
+        self.variables.get(name).map_or("", String::as_str)
+    }
+
     pub(super) fn to_record(&self) -> Recorded {
         Recorded {
             kms_id: self.release.kms_id.clone(),

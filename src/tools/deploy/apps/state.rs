@@ -6,7 +6,7 @@ use super::site::Site;
 use super::versions::Slot;
 use crate::Published;
 use crate::address::{self, AppAddress, CopyAddress};
-use crate::file::{App, Kind, Spec};
+use crate::file::{App, Spec};
 use crate::journal::{self, Cvm, Folder, Journal};
 use crate::provider::Provider;
 use crate::release::Release;
@@ -89,10 +89,6 @@ impl<'a> Application<'a> {
                 ..Default::default()
             });
         let way_back = Slot::way_back(record);
-        // The simulated hosts keep their files in the folder from which they are called.
-        if spec.provider == Kind::Simulator && !folder.path.join("simulator").exists() {
-            std::os::unix::fs::symlink("../../simulator", folder.path.join("simulator"))?;
-        }
         let draft = match version {
             Version::OfFile => Draft::new(site, app, spec, folder, cluster)?,
             Version::Earlier => Draft::earlier(site, app, folder, cluster, way_back)?,

@@ -1,13 +1,12 @@
-//! Runs a provider's command-line tool so that an interruption cannot cut a call short.
+//! What the providers list, and how Phala's command-line tool runs so that an interruption cannot cut a call short.
 
 use crate::journal::Folder;
 use anyhow::{Context, Result, ensure};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
-use std::ffi::OsString;
 use std::fs::File;
-use std::io::ErrorKind;
 use std::os::unix::process::CommandExt;
+use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
@@ -70,12 +69,9 @@ impl Vm {
     }
 }
 
-#[derive(Clone)]
 pub(crate) struct Cli<'a> {
     pub folder: &'a Folder,
-    /// The program and its first arguments.
-    pub program: Vec<OsString>,
-    pub variables: Vec<(&'static str, &'a str)>,
+    pub program: PathBuf,
 }
 
 impl Cli<'_> {
@@ -99,27 +95,18 @@ impl Cli<'_> {
         self.run_with_stderr(&order_file(name), args)
     }
 
-    /// The standard error of the last order of this CVM, or `None` if there was no order.
-    pub(crate) fn last_order(&self, name: &str) -> Result<Option<String>> {
-        match self.read(&order_file(name)) {
-            Err(why) if why.kind() == ErrorKind::NotFound => Ok(None),
-            text => Ok(Some(text?)),
-        }
-    }
-
     /// The child creates the file `stderr` itself, so that file exists exactly if the call was made. The child has its
     /// own process group and writes to files, so it finishes even if this process is killed.
     fn run_with_stderr(&self, stderr: &str, args: &[&str]) -> Result<String> {
         let dir = &self.folder.path;
         let status = Command::new("/bin/sh")
             .args(["-c", r#"exec 2> "$1" && shift && exec "$@""#, "sh", stderr])
-            .args(&self.program)
+            .arg(&self.program)
             .args(args)
             .current_dir(dir)
             // With a key, Phala's CLI would send transactions that are in no plan.
             .env_remove("PRIVATE_KEY")
             .env_remove("SYNOD_KEY")
-            .envs(self.variables.iter().copied())
             .stdin(self.folder.lock.try_clone()?)
             .stdout(File::create(dir.join(STDOUT))?)
             .process_group(0)
@@ -145,13 +132,16 @@ impl Cli<'_> {
     }
 
     fn shown(&self, args: &[&str]) -> String {
-        let words = self.program.iter().map(|it| it.to_string_lossy());
-        let words = words.chain(args.iter().take(2).map(|it| (*it).into()));
-        format!("`{}`", Vec::from_iter(words).join(" "))
+        format!(
+            "`{} {}`",
+            self.program.display(),
+            args[..args.len().min(2)].join(" ")
+        )
     }
 }
 
-fn order_file(name: &str) -> String {
+/// The file that exists from the moment at which an order for this CVM may have been sent.
+pub(crate) fn order_file(name: &str) -> String {
     format!("work/{name}.ordered")
 }
 

@@ -15,9 +15,9 @@ const SECRET_BYTES_MAX: u64 = 4_096;
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 enum Credential {
+    /// Up to release 0.6.0, `of_cli` left the credential to dstack's own client.
+    #[serde(alias = "of_cli")]
     None,
-    /// Whatever `vmm-cli.py` finds in its variables or its configuration.
-    OfCli,
     /// A bearer token, or with a user the password for HTTP Basic authentication.
     Own {
         user: Option<String>,
@@ -36,14 +36,7 @@ impl Credentials {
                 let path = folder.path.join(FILE);
                 format!("{} is damaged. Restore it from a copy", path.display())
             })?,
-            None if journal.records_credentials => BTreeMap::new(),
-            // These hosts have seen the CLI's credential already.
-            None => BTreeMap::from_iter(
-                journal
-                    .cvms
-                    .iter()
-                    .map(|it| (it.host.clone(), Credential::OfCli)),
-            ),
+            None => BTreeMap::new(),
         };
         hosts.retain(|host, _| {
             journal
@@ -51,18 +44,10 @@ impl Credentials {
                 .iter()
                 .any(|it| it.host == *host && !it.is_deleted)
         });
-        let is_only_host =
-            spec.nodes.len() == 1 && journal.cvms.is_empty() && spec.application.is_none();
         for (number, node) in &spec.nodes {
             let own = read(node, &folder.base)
                 .with_context(|| format!("{}: cannot read `credential`", spec.table_of(*number)))?;
-            let credential = match (own, hosts.get(&node.host)) {
-                (Some(own), _) => own,
-                (None, Some(Credential::OfCli)) => Credential::OfCli,
-                (None, None) if is_only_host => Credential::OfCli,
-                (None, _) => Credential::None,
-            };
-            hosts.insert(node.host.clone(), credential);
+            hosts.insert(node.host.clone(), own.unwrap_or(Credential::None));
         }
         let mut secrets = BTreeMap::new();
         for (host, credential) in &hosts {
@@ -82,33 +67,12 @@ impl Credentials {
         folder.write(FILE, &serde_json::to_string_pretty(&self.0)?)
     }
 
-    pub(crate) fn has_shared_one(&self) -> bool {
-        self.0
-            .values()
-            .filter(|it| matches!(it, Credential::OfCli))
-            .count()
-            > 1
-    }
-
-    /// The variables for a call to this host. An empty one hides the value in the CLI's configuration.
-    pub(crate) fn variables<'a>(&'a self, host: &'a str) -> Vec<(&'static str, &'a str)> {
-        // The CLI ignores a `--url` that equals its default.
-        let url = ("DSTACK_VMM_URL", host);
-        let (token, user, password) = match self.0.get(host) {
-            Some(Credential::OfCli) => return vec![url],
-            Some(Credential::Own { user: None, secret }) => (secret.as_str(), "", ""),
-            Some(Credential::Own {
-                user: Some(user),
-                secret,
-            }) => ("", user.as_str(), secret.as_str()),
-            Some(Credential::None) | None => ("", "", ""),
-        };
-        vec![
-            url,
-            ("DSTACK_VMM_TOKEN", token),
-            ("DSTACK_VMM_AUTH_USER", user),
-            ("DSTACK_VMM_AUTH_PASSWORD", password),
-        ]
+    /// The user and the secret for this host, and for no other.
+    pub(crate) fn login(&self, host: &str) -> Option<(Option<String>, String)> {
+        match self.0.get(host)? {
+            Credential::Own { user, secret } => Some((user.clone(), secret.clone())),
+            Credential::None => None,
+        }
     }
 }
 
@@ -151,38 +115,10 @@ fn read(node: &Node, base: &Path) -> Result<Option<Credential>> {
     Ok(Some(Credential::Own { user, secret }))
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_the_hosts_of_release_030_keep_the_clis_credential() {
-        let recorded =
-            Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../tests/compat/deploy-0.3.0/dstack");
-        let read = |name| std::fs::read(recorded.join(name)).unwrap();
-        let mut spec = crate::file::parse(&read("deploy.toml")).unwrap();
-        let mut journal: Journal = serde_json::from_slice(&read("state.json")).unwrap();
-        let (old, new) = (spec.nodes[&1].host.clone(), "https://new.example");
-        spec.nodes.get_mut(&3).unwrap().host = new.to_owned();
-        let dir = tempfile::tempdir().unwrap();
-        let folder = Folder::open(dir.path().join("deploy")).unwrap();
-        let hides_it = |journal: &Journal, host| {
-            let credentials = Credentials::load(&spec, &folder, journal).unwrap();
-            credentials
-                .variables(host)
-                .contains(&("DSTACK_VMM_TOKEN", ""))
-        };
-        assert!(!hides_it(&journal, &old) && hides_it(&journal, new));
-
-        Credentials::load(&spec, &folder, &journal)
-            .unwrap()
-            .save(&folder)
-            .unwrap();
-        journal.records_credentials = true;
-        journal.assign("synod", 3, new);
-        assert!(!hides_it(&journal, &old) && hides_it(&journal, new));
-
-        std::fs::remove_file(folder.path.join(FILE)).unwrap();
-        assert!(hides_it(&journal, &old) && hides_it(&journal, new));
-    }
+#[test]
+fn the_credentials_of_earlier_releases_open() {
+    let text = r#"{"a": "of_cli", "b": "none", "c": {"own": {"user": null, "secret": "s"}}}"#;
+    let credentials = Credentials(serde_json::from_str(text).unwrap());
+    let logins = ["a", "b", "c", "d"].map(|it| credentials.login(it));
+    assert_eq!(logins, [None, None, Some((None, "s".to_owned())), None]);
 }

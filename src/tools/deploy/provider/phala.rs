@@ -18,20 +18,29 @@ use synod_wire::Hash;
 const REQUEST: &str = "work/phala-compose.json";
 /// The service restarts a CVM after it has answered the request for an update.
 const UPDATE_TIMEOUT: Duration = Duration::from_secs(900);
+/// An earlier CLI reports an update that it has only prepared as applied.
+const CLI_VERSION_MIN: [u32; 3] = [1, 3, 0];
 
 #[derive(Deserialize)]
 struct PreparedUpdate {
-    /// False or absent if the service has applied the update already.
     #[serde(default)]
-    prepare_only: bool,
+    no_change: bool,
     compose_hash: Option<String>,
+    /// Only if the service does not see the hash in the contract yet.
     commit_token: Option<String>,
 }
 
 pub(super) fn check_version(cli: &Cli<'_>) -> Result<()> {
+    let printed = cli.run(&["--version"])?;
+    let numbers = printed
+        .trim()
+        .trim_start_matches('v')
+        .split(['.', '+', '-']);
+    let version = Vec::from_iter(numbers.take(3).map_while(|it| it.parse::<u32>().ok()));
     ensure!(
-        cli.run(&["deploy", "--help"])?.contains("--app-compose"),
-        "this version of `phala` has no `deploy --app-compose`. Install a newer one, such as 1.2.8"
+        *version >= CLI_VERSION_MIN[..],
+        "`phala` must have version 1.3.0 or later, but has {}. Run: npm install --global phala",
+        synod_command::output::plain(printed.trim())
     );
     Ok(())
 }
@@ -180,29 +189,29 @@ pub(super) fn update(cli: &Cli<'_>, spec: &Spec, vm: &Vm, release: &Release) -> 
 
 fn request_update(cli: &Cli<'_>, spec: &Spec, vm: &Vm, release: &Release) -> Result<()> {
     let deploy = ["deploy", "--cvm-id", id(vm)];
-    let prepare = [
-        "--compose",
-        COMPOSE_YAML,
-        "--no-pre-launch-script",
-        "--prepare-only",
-    ];
-    let prepared: PreparedUpdate = cli.json(&[&deploy[..], &prepare, &machine(spec)].concat())?;
-    if prepared.prepare_only {
-        let both = prepared.compose_hash.zip(prepared.commit_token);
-        let (hash, token) = both.context("Phala prepared the update without a hash or a token")?;
-        check_hash(hash.parse()?, release)?;
-        let token = format!("--token={token}");
-        let commit = [
-            "--commit",
-            &token,
-            "--compose-hash",
-            &hash,
-            "--transaction-hash",
-            "already-registered",
-        ];
-        cli.run(&[&deploy[..], &commit].concat())?;
+    let file = ["--compose", COMPOSE_YAML, "--no-pre-launch-script"];
+    let update = [&deploy[..], &file, &machine(spec)].concat();
+    // This applies nothing, and shows the hash that the CVM would get.
+    let prepared: PreparedUpdate = cli.json(&[&update[..], &["--prepare-only"]].concat())?;
+    if prepared.no_change {
+        // The service would not restart it, and the caller waits for that.
+        return stop(cli, vm);
     }
-    Ok(())
+    let hash = (prepared.compose_hash).context("Phala prepared the update without a hash")?;
+    check_hash(hash.parse()?, release)?;
+    let Some(token) = prepared.commit_token else {
+        return cli.run(&update).map(drop);
+    };
+    let token = format!("--token={token}");
+    let commit = [
+        "--commit",
+        &token,
+        "--compose-hash",
+        &hash,
+        "--transaction-hash",
+        "already-registered",
+    ];
+    cli.run(&[&deploy[..], &commit].concat()).map(drop)
 }
 
 /// Waits until the service has finished with the CVM, and returns its state.

@@ -131,7 +131,7 @@ fn after_creation(cli: &Cli<'_>, spec: &Spec, draft: &Release) -> Result<(Keys, 
     Ok((keys, hash))
 }
 
-/// Asks for the hash that an order with these keys would get. Phala also checks the order, and creates nothing.
+/// Asks for the hash that an order with these keys would get. Without a token, Phala only checks the order.
 pub(crate) fn hash_of_order(cli: &Cli<'_>, spec: &Spec, keys: &Keys) -> Result<Hash> {
     let mut order = json!({
         "name": format!("{}-preview", spec.name),
@@ -140,7 +140,7 @@ pub(crate) fn hash_of_order(cli: &Cli<'_>, spec: &Spec, keys: &Keys) -> Result<H
         "image": spec.os_image,
         "instance_type": spec.instance_type,
         "disk_size": spec.disk_gb,
-        "kms": kms_name(spec).to_uppercase(),
+        "kms": kms_name(spec),
         "prefer_dev": false,
         "listed": false,
     });
@@ -150,15 +150,15 @@ pub(crate) fn hash_of_order(cli: &Cli<'_>, spec: &Spec, keys: &Keys) -> Result<H
     if spec.cleanup_script.is_some() {
         order["init_scripts"] = json!([CLEANUP]);
     }
-    let provision: Provision = api::send(cli, "POST", "/cvms/provision", &order)
-        .context("Phala would refuse the order")?;
+    let provision: Provision =
+        api::send(cli, "POST", "/cvms", &order).context("Phala would refuse the order")?;
     Ok(provision.compose_hash.parse()?)
 }
 
 pub(crate) fn kms_name(spec: &Spec) -> &'static str {
     match (spec.kms_contract, spec.chain_id) {
         (None, _) => "phala",
-        (Some(_), 1) => "ethereum",
+        (Some(_), 1) => "eth",
         (Some(_), _) => "base",
     }
 }
