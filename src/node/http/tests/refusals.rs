@@ -44,6 +44,7 @@ async fn every_catalogued_error_can_be_triggered() {
     codes.heard(&read(routes::upgrade::problem(too_old).into_response()).await);
     codes.heard(&read(routes::backup::refused("This node has a log.").into_response()).await);
     codes.heard(&read(routes::apps::refused("It is out of order.").into_response()).await);
+    codes.heard(&raw(api.address, &posting("/trades?node=2", SELL)).await);
     codes.heard(&raw(api.address, &posting("/apps", "7")).await);
     codes.heard(&read(routes::quotas::refused("Node 3 is too small.").into_response()).await);
     codes.heard(&raw(api.address, &posting("/quotas", "7")).await);
