@@ -53,7 +53,8 @@ impl Application<'_> {
         self.record().is_removed = false;
         self.record().has_served &= !steps.contains(&Step::AwaitService);
         self.save()?;
-        crate::protect::deployed::record_volumes(&self.folder.path, &self.draft.application)?;
+        let (application, files) = (&self.draft.application, self.draft.to_record().files()?);
+        crate::protect::deployed::record(&self.folder.path, application, &files)?;
         self.folder.write(COMPOSE_YAML, &self.release.yaml)?;
         self.folder.write(COMPOSE_JSON, &self.release.json)
     }

@@ -196,6 +196,7 @@ fn a_revert_names_the_last_snapshot_of_the_version_that_returns() {
     }));
     let mut holder = synod_api::types::CopyStatus::default();
     (holder.snapshots, holder.compose_hash) = (snapshots, "c".to_owned());
+    holder.services.failed = vec!["web".to_owned()];
     let named =
         |holder: &_, hash| super::upgrade::last_snapshot_of(holder, hash).map(|it| it.number);
     assert_eq!(
@@ -204,7 +205,7 @@ fn a_revert_names_the_last_snapshot_of_the_version_that_returns() {
     );
     holder.snapshots.remove(0);
     assert_eq!(named(&holder, "old"), None);
-    holder.services.is_snapshot_stuck = true;
+    holder.services.failed.clear();
     assert_eq!(named(&holder, "a"), None);
 }
 

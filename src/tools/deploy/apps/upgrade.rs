@@ -38,8 +38,12 @@ pub(super) fn last_snapshot_of<'a>(
     holder: &'a CopyStatus,
     compose_hash: &str,
 ) -> Option<&'a VolumeSnapshot> {
-    // No other version has started, so any such snapshot is from an earlier upgrade.
-    if holder.compose_hash == compose_hash || holder.services.is_snapshot_stuck {
+    let it = &holder.services;
+    let names = [&it.undecided, &it.unconfirmed, &it.failed, &it.failed_jobs];
+    let has_started = [CopyState::Serving, CopyState::Unhealthy].contains(&holder.state)
+        || names.iter().any(|it| !it.is_empty());
+    // Until another version has started its services, any such snapshot is from an earlier upgrade.
+    if holder.compose_hash == compose_hash || !has_started {
         return None;
     }
     let snapshots = &holder.snapshots;

@@ -102,12 +102,18 @@ impl Recorded {
         self.service(INSTALLER).ok() == other.service(INSTALLER).ok()
     }
 
+    /// The private files and values that its CVMs get.
+    pub(super) fn files(&self) -> Result<Files> {
+        let sent = |name: &str| self.variables.get(name).cloned().unwrap_or_default();
+        let packed = files::VARIABLES.map(sent).concat();
+        Files::unpack(&self.application()?.settings.files, &packed)
+    }
+
     /// Each variable of the application with its values, by the service that gets it. `.env` has no service.
     fn values(&self) -> Result<BTreeSet<(String, String, String)>> {
         let mut application = self.application()?;
         let sent = |name: &str| self.variables.get(name).cloned().unwrap_or_default();
-        let packed = files::VARIABLES.map(sent).concat();
-        let files = Files::unpack(&application.settings.files, &packed)?;
+        let files = self.files()?;
         files.add_environments(&mut application.file);
         let names = application.variables.iter();
         let dotenv = names.filter_map(|it| Some((it.clone(), files.variable(it)?)));

@@ -15,6 +15,7 @@ use std::path::{Path, PathBuf};
 use synod_audit::compose::application::client::{Client, Flags, Kind};
 use synod_audit::compose::application::outer;
 use synod_compose::Application;
+use synod_compose::files::Files;
 
 /// The folder of the private files, within the application's.
 const ITEMS: &str = "files";
@@ -164,9 +165,11 @@ fn generate(input: &Input<'_>) -> Result<Output> {
     })
 }
 
-/// Records the volumes of a version that is about to run, so that they are known after a revert too.
-pub(crate) fn record_volumes(folder: &Path, application: &Application) -> Result<()> {
-    super::first_files::FirstFiles::record(&folder.join(ITEMS), application).map(drop)
+/// Stores the private files of a version that is about to run, which may be an earlier one, and records its volumes.
+pub(crate) fn record(folder: &Path, application: &Application, files: &Files) -> Result<()> {
+    let items = folder.join(ITEMS);
+    local::store(files, &items)?;
+    super::first_files::FirstFiles::record(&items, application).map(drop)
 }
 
 /// The KMS of the cluster's nodes, in hex. It is `None` during a rotation.

@@ -98,7 +98,8 @@ impl<'a> FirstFiles<'a> {
                 )),
                 Err(path) => problems.push(format!(
                     "the volume {volume} has its files already, so your change of {} would not arrive. \
-                     If the services only read that mount, add :ro to it. Otherwise undo the change, and use `synod app cp`",
+                     Undo the change, and use `synod app cp`. If no service has ever written there, you can add :ro to the mount \
+                     instead. The services then see only your local files",
                     match path.as_str() {
                         "" | "file" => "its local file or folder".to_owned(),
                         path => format!("./{path} in its folder"),

@@ -483,6 +483,7 @@ fn abandoned(before: &Application, now: &Application) -> Result<Vec<String>> {
     let names = before.volumes.iter().map(|it| it.name.as_str());
     let unused = names.filter(|it| protects(before, it) && !protects(now, it));
     Ok(Vec::from_iter(unused.map(|it| format!(
-        "the volume {it} of the earlier output is no longer used. Its files are kept, but a volume of another name starts without them"
+        "the volume {it} of the earlier output is no longer used, so no service will see what was written to it. Its \
+         files are kept, and return if you mount it again"
     ))))
 }
