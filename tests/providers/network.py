@@ -5,6 +5,7 @@ import os
 import ssl
 import threading
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass, field
 from email.message import Message
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -79,8 +80,10 @@ def serve(port: int, tls: ssl.SSLContext, answer_to: Callable[[Request], Answer]
                 self.send_response(status)
                 for name, text in (request.reply_headers | {"Content-Length": str(len(body))}).items():
                     self.send_header(name, text)
-                self.end_headers()
-                self.wfile.write(body)
+                # Some tests kill the client while it waits.
+                with suppress(OSError):
+                    self.end_headers()
+                    self.wfile.write(body)
 
         do_GET = do_POST
 

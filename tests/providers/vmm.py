@@ -80,6 +80,8 @@ class Vmm(Provider):
         return answer
 
     def _call(self, host: Host, method: str, body: Json) -> Json | None:
+        # dstack's own client uses this older name.
+        method = "UpdateVm" if method == "UpgradeApp" else method
         if method not in METHODS:
             raise Refusal(f"Service not found: {method}")
         self.requests[method] = body
